@@ -104,12 +104,12 @@ def doubt_on_error(subject: str) -> Iterator[None]:
         raise Doubt(f"{subject} has no fingerprint ({type(error).__name__}: {error})") from error
 
 
-class Digests(NamedTuple):
-    """The digests of a call's arguments with and without the order of dictionaries, and whether they are plain data."""
+class ArgumentDigest(NamedTuple):
+    """The digest of a call's arguments, whether they are plain data, and whether an order of items may count in it."""
 
-    ordered: bytes
+    digest: bytes
     is_plain: bool
-    unordered: bytes
+    has_order: bool
 
 
 class Fingerprint:
@@ -134,28 +134,16 @@ class Fingerprint:
         self._argument_digests: dict[object, bytes] = {}  # the digests of the classes and functions in arguments
         self.argument_code: dict[object, bytes] = {}  # the same for the arguments of the latest call
 
-    def of_arguments(self, args: Sequence[Any], kwargs: Mapping[str, Any], needs_unordered: bool = True) -> Digests:
-        """Return the digests of a call's arguments. Raises Doubt.
-
-        Without `needs_unordered`, the digest that ignores the order of dictionaries is just a copy of the ordered one.
-        """
+    def of_arguments(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> ArgumentDigest:
+        """Return the digest of a call's arguments. Raises Doubt."""
         self.argument_code = {}
         # The order of the keywords counts only if the function can see it, through `**kwargs`.
         names = [*kwargs] if len(kwargs) > 1 and self._sees_order_of_keywords else sorted(kwargs)
-        # Put the call into one flat tuple: the number of positional arguments, these arguments, the keywords and their
-        # values.
-        flat = (len(args), *args, *names, *map(kwargs.get, names))
-        # The False is `ignores_order`.
-        digest, is_plain, has_order = self._digest_flat(flat, False)
-        if not needs_unordered or not (has_order or (kwargs and names != sorted(names))):
-            return Digests(digest, is_plain, digest)
+        return self._digest_arguments(args, kwargs, names, ignores_order=False)
 
-        # The order of a dictionary or of the keywords has affected the digest, so compute another that ignores it.
-        names.sort()
-        # The True is `ignores_order`, and item 0 is the digest.
-        return Digests(
-            digest, is_plain, self._digest_flat((len(args), *args, *names, *map(kwargs.get, names)), True)[0]
-        )
+    def of_unordered_arguments(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> bytes:
+        """Return a digest of arguments that ignores the order of keywords, dictionaries and arrays. Raises Doubt."""
+        return self._digest_arguments(args, kwargs, sorted(kwargs), ignores_order=True).digest
 
     def of_brought_classes(self, classes: Collection[type]) -> bytes:
         """Return a digest of the classes in the results of a call's parents, if it may evaluate their annotations."""
@@ -173,14 +161,21 @@ class Fingerprint:
         except NameError:  # An annotation cannot be evaluated. Another answer would change the ids of stored calls.
             return True
 
-    def _digest_flat(self, flat: tuple[Any, ...], ignores_order: bool) -> tuple[bytes, bool, bool]:
-        """Return the digest of some values, whether they are plain data, and whether they contain ordered items.
+    def _digest_arguments(
+        self, args: Sequence[Any], kwargs: Mapping[str, Any], names: list[str], ignores_order: bool
+    ) -> ArgumentDigest:
+        """Return the digest of arguments, with the keywords in the order of `names`.
 
         Raises Doubt if a value has no digest, or if it is a query that reads a global outside the fingerprint.
         """
+        # Put the call into one flat tuple: the number of positional arguments, these arguments, the keywords and their
+        # values.
+        flat = (len(args), *args, *names, *map(kwargs.get, names))
+        has_keyword_order = len(names) > 1 and names != sorted(names)
+
         # Simple values such as numbers and strings have a faster digest. It does not look for queries.
         if not self._unread and (digest := digest_of_atoms(flat)) is not None:
-            return digest, True, False
+            return ArgumentDigest(digest, True, has_keyword_order)
 
         walker = _ArgumentWalker(self._digest_code, self._sentinels, ignores_order)
         with doubt_on_error("an argument"):
@@ -194,7 +189,7 @@ class Fingerprint:
         # the worker has whatever value an earlier call has left there.
         if queried_names := self._unread.intersection(find_query_variables(walker.queries)):
             raise Doubt(f"a query in its arguments reads the global {min(queried_names)}")
-        return digest, walker.is_plain, walker.has_order
+        return ArgumentDigest(digest, walker.is_plain, walker.has_order or has_keyword_order)
 
     def forget_arguments(self) -> None:
         """Drop the cached digests of classes and functions in arguments, because the user's code has run since."""

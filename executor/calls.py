@@ -1,12 +1,11 @@
-"""Turns an executor's calls into jobs, in a form that the connected pools can run.
+"""Turns an executor's calls into jobs.
 
 | call | task | body |
 |---|---|---|
-| by name | `FUNCTION` | the format that all releases understand |
-| pickled, and a pool has announced the task | `CALL` | the pickles from `capture/objects/pickling.py` |
-| pickled, and no such pool is known | `PICKLED` | the old format, followed by the body of `CALL` |
-
-Older pools ignore what follows the pickle. A call that they cannot run is always sent as `CALL`.
+| by name | `FUNCTION` | the function's name and plain arguments |
+| pickled | `CALL` | the pickles from `capture/objects/pickling.py` |
+| pickled, with bytecode | `VERSIONED_CALL` | the same, but only pools with this version of Python take the job |
+| pickled, without a bundle | `PICKLED` | one pickle of the whole call |
 
 These terms are used below:
 
@@ -18,7 +17,6 @@ These terms are used below:
 - A "study" is a directory in which an executor keeps results for later runs of the program.
 """
 
-import logging
 import os
 import socket
 import sys
@@ -26,7 +24,7 @@ import threading
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
-from functools import cache, partial
+from functools import cache
 from itertools import chain
 from operator import is_
 from types import ModuleType
@@ -48,9 +46,7 @@ from ..client.jobs.array_order import warn_of_fortran_order
 from ..client.jobs.functions import VERSIONED_CALL, function_job, make_pickling_error, make_python_mismatch_error
 from ..client.jobs.inputs import CLASSES, Inputs
 from ..client.jobs.spec import JobSpec, PackedJob
-from ..client.large.parts import has_values
 from ..client.types.calls import SCALARS
-from ..client.types.info import PoolOffer
 from ..common.errors import InvalidArgument, PenstockError
 from ..common.warnings import warn_once
 from ..protocol import values
@@ -63,11 +59,8 @@ from .shared_values import SharedValues
 if TYPE_CHECKING:
     from ..capture.objects.pickling import Findings, Pickled
 
-log = logging.getLogger("penstock")
-
 # the seconds between requests for the list of pools, until a pool can run this Python's pickles
 POOL_QUERY_INTERVAL_S: Final = 2.0
-CLOSE_TIMEOUT_S: Final = 5.0
 HEADER_REUSE_S: Final = 0.02  # how long the calls of one `map` share a header
 # The broker keeps this many bytes of arguments for a call that is done, unless its whole body is much larger.
 KEPT_BYTES = 230
@@ -86,7 +79,6 @@ class CallOptions(NamedTuple):
     wishes: BundleSettings | None
     is_pickled: bool
     pickled_results: bool
-    delay_s: float
     initializer: Callable[[], object] | None = None
     is_local: bool = False
     is_study: bool = False
@@ -132,20 +124,17 @@ class CallMaker:
         self._wishes = options.wishes or BundleSettings()  # what goes into the bundle, and how pools run it
         self.program = Program(connection, queue, self._wishes)
         self._namespace = options.namespace or os.urandom(6).hex()
-        self._values = SharedValues(connection, self.program.code_store, options.delay_s, may_wait)
+        self._values = SharedValues(connection, self.program.code_store, may_wait)
         self._state_values: dict[str, list[str]] = {}  # for each stored part of the state, the parts that it names
         # The cache of `_add_value_list`: its two arguments and its result.
         self._values_header_cache: tuple[object, list[str], Mapping[str, str]] = None, [], NO_HEADER
         self._lock = threading.RLock()
 
-        self._offers: list[PoolOffer] = []
         # what the offers say about the pools
-        self._has_only_old_pools = False
         self._may_take_code = True  # whether a pool may run code that is sent with jobs
         self._are_pools_here = options.is_local  # whether all known pools run on this host
-        self._offered_tasks: set[str] = {CALL, VERSIONED_CALL} if options.is_local else set()
+        self._has_matching_pool = options.is_local  # whether a pool can run the bytecode of this Python
         self._next_pool_query_s = self._next_variable_check_s = 0.0
-        self._has_warned = False  # whether the user has been warned of old pools
 
         self.latest_roots: Mapping[object, Any] = {}  # the functions and classes that the latest call has sent
         self._copies_generator = False  # whether the latest call has sent a copy of a random generator
@@ -200,18 +189,16 @@ class CallMaker:
         # Describe the call in a header, for people who look at the job. The broker keeps small arguments, so if these
         # are plain scalars, the header only has to name the function.
         if self._describer is not None:
-            # A pickled call has its pickle first in "arguments". A body with "call" has the old format, and never
-            # counts as small.
+            # A pickled call has its pickle first in "arguments". A body with "call" is one pickle of the whole call,
+            # and never counts as small.
             is_small = len(body["arguments"][0] if "arguments" in body else packed) <= KEPT_BYTES and "call" not in body
             is_kept = is_small and not used_values and len(packed) <= KEPT_BODY_BYTES
             if is_kept and SCALARS.issuperset(map(type, (*args, *kwargs.values()) if kwargs else args)):
                 header = self.with_name(header, spec, function, prepared)
             else:
                 header = {**(header or {}), CALLED: describe(function, args, user_kwargs, count_supplied(spec))}
-        return (
-            PackedJob(packed, header, template.args),
-            partial(self.on_call_done, used_values) if used_values else None,
-        )
+        on_done = (lambda future: self.release(used_values)) if used_values else None
+        return PackedJob(packed, header, template.args), on_done
 
     def with_name(self, header: Any, spec: JobSpec, function: Any, prepared: Prepared | None) -> Any:
         """Add the description of a function to the headers of calls whose bodies show their arguments."""
@@ -240,8 +227,7 @@ class CallMaker:
                 if may_send_code:
                     self._refresh()
 
-                # Pickle the call together with the program's code if possible. Otherwise use the format of all
-                # releases.
+                # Pickle the call together with the program's code if possible. Otherwise send its name or one pickle.
                 if may_send_code and options.is_pickled and not self.program.is_refused:
                     task, body, header = self._pickle_call(function, args, kwargs, prepared, is_final, used_values)
                 else:
@@ -337,18 +323,13 @@ class CallMaker:
         return self._state_header_cache[2]
 
     def _store_state_part(self, data: Any) -> str:
-        digest = self._connection.run(self.program.store_state(data, self.options.delay_s))
+        digest = self._connection.run(self.program.store_state(data))
         if not self._wishes.secrets:  # A description has the hashes of its parts, which have the hashes of theirs.
             nested_parts = [
                 parts for name, parts in self._state_values.items() if type(data) is bytes and name.encode() in data
             ]
             self._state_values[digest] = [digest, *chain.from_iterable(nested_parts)]
         return digest
-
-    def on_call_done(self, used_values: Sequence[str], future: Any) -> None:
-        """Release the stored values of a call. With an older broker, a failed call keeps them for a retry."""
-        if has_values(self._connection) or future.cancelled() or future.exception() is None:
-            self.release(used_values)
 
     def prepare(self, function: Callable[..., Any]) -> Prepared | None:
         """Pickle a function once for all calls of a `map`. Return None if each call has to pickle the function itself.
@@ -366,7 +347,7 @@ class CallMaker:
             pickled = self._dump(function, findings, None)
             # This stores the bundle, which shows whether the broker refuses it. The header itself is not needed yet.
             self._make_header(findings.modules, findings.has_code)
-            if self.program.is_refused or self._has_only_old_pools:
+            if self.program.is_refused:
                 return None
 
             # Send the state that the function and the initializer can reach once, for all calls of the `map`.
@@ -403,13 +384,8 @@ class CallMaker:
             return self.options.wishes is not None and not self.program.is_refused
 
     def takes_blocks(self) -> bool:
-        """Return whether all pools can run blocks of this executor's calls."""
-        options = self.options
-        with self._lock:
-            self._refresh()
-            if options.is_pickled and not (VERSIONED_CALL in self._offered_tasks and self.sends_code()):
-                return False
-            return options.is_local or (bool(self._offers) and all(offer.runs_blocks for offer in self._offers))
+        """Return whether this executor's calls can be sent in blocks. Pickled calls need the bundle for that."""
+        return not self.options.is_pickled or self.sends_code()
 
     def release(self, used_values: Sequence[str]) -> None:
         """Record that a call has finished using the stored values with these hashes.
@@ -418,12 +394,10 @@ class CallMaker:
         """
         self._values.release(used_values)
 
-    def close(self, has_failures: bool) -> None:
+    def close(self) -> None:
         """Release the bundles and large values of this executor. If the broker is unreachable, it does so later."""
         with self._lock, suppress(PenstockError):
-            self._connection.run(
-                within(Deadline(CLOSE_TIMEOUT_S), self.program.code_store.close(keeps_rows=has_failures))
-            )
+            self.program.code_store.close()
 
     def find_version_mismatch(self) -> InvalidArgument | None:
         """Return an error if all of the queue's pools that run pickled calls have another Python version.
@@ -452,16 +426,12 @@ class CallMaker:
             warn_of_unsent_variables(self._wishes.env)
 
         # Ask at intervals what the pools offer, until one of them can run the bytecode of this Python version.
-        if VERSIONED_CALL not in self._offered_tasks and now_s >= self._next_pool_query_s:
+        if not self._has_matching_pool and now_s >= self._next_pool_query_s:
             with suppress(PenstockError):  # calls can be submitted even while the broker is down
-                self._offers = self._connection.run(
-                    within(Deadline(POOL_QUERY_INTERVAL_S), list_pool_offers(self._queue))
-                )
-            self._offered_tasks = {task for offer in self._offers for queue, task in offer.runs if queue == self._queue}
-            are_old = bool(self._offers) and not any(offer.runs for offer in self._offers)  # They announce no tasks.
-            self._has_only_old_pools = are_old and not self._wishes.is_isolated
-            self._may_take_code = may_take_code(self._offers, self._queue)
-            self._are_pools_here = {offer.info.host for offer in self._offers} == {socket.gethostname()}
+                offers = self._connection.run(within(Deadline(POOL_QUERY_INTERVAL_S), list_pool_offers(self._queue)))
+                self._has_matching_pool = any((self._queue, VERSIONED_CALL) in offer.runs for offer in offers)
+                self._may_take_code = may_take_code(offers, self._queue)
+                self._are_pools_here = {offer.info.host for offer in offers} == {socket.gethostname()}
             self._next_pool_query_s = time.monotonic() + POOL_QUERY_INTERVAL_S
 
         # Pickle the initializer, unless that has been done. The None says that it is a function, and not arguments.
@@ -562,8 +532,8 @@ class CallMaker:
             header = self._make_header(findings.modules, findings.has_code)
             self._map_header_cache = findings, expiry_s, header
 
-        # Without the bundle, only the old format can be used. The argument True means that the call is pickled.
-        if self.program.is_refused or self._has_only_old_pools:
+        # Without the bundle, the call is sent as one pickle. The argument True means that it is pickled.
+        if self.program.is_refused:
             return *function_job(function, args, kwargs, True, is_final, options.pickled_results), header
 
         # Update the state, and keep the function's stored values for as long as this call needs them.
@@ -579,16 +549,10 @@ class CallMaker:
             "function": self._values.pack(pickled, used_values) if prepared is None else prepared.packed,
             "arguments": self._values.pack(arguments, used_values),
             "namespace": self._namespace,
+            "final": is_final,
+            "pickled_results": options.pickled_results,
         }
-        if self._wishes.sends_state and not options.is_local:
-            body["state"] = True  # A pool of 0.4.0 would ignore the header, but it refuses this argument.
-
-        # Use the new format if a pool offers it or the call needs it. Otherwise append it to the old format.
-        task = VERSIONED_CALL if findings.has_code or self.state.has_code else CALL
-        needs_new_pool = pickled.is_large or arguments.is_large or findings.has_cache
-        if task in self._offered_tasks or self._wishes.is_isolated or needs_new_pool:
-            return task, body | {"final": is_final, "pickled_results": options.pickled_results}, header
-        return *function_job(function, args, kwargs, True, is_final, options.pickled_results, body), header
+        return VERSIONED_CALL if findings.has_code or self.state.has_code else CALL, body, header
 
     def _dump_missing(
         self, function: Any, args: Sequence[Any], kwargs: Any, prepared: Prepared | None, arguments: Pickled | None,
@@ -607,7 +571,6 @@ class CallMaker:
         for earlier in filter(None, (prepared and prepared.findings, self._initializer_findings)):
             findings.modules |= earlier.modules
             findings.has_code |= earlier.has_code
-            findings.has_cache |= earlier.has_cache
             findings.copies_generator |= earlier.copies_generator
             if not is_map_call:  # For a `map`, `prepare` has added these roots to the state.
                 findings.roots |= earlier.roots
@@ -617,8 +580,7 @@ class CallMaker:
         """Return the header that refers to the program's bundle, after storing the bundle if that is necessary.
 
         `modules` are the modules that a call refers to, and `has_code` says whether it contains bytecode. Return
-        NO_HEADER for a call by name if the program has no modules to send. Warn once if the pools are too old for
-        bundles.
+        NO_HEADER for a call by name if the program has no modules to send.
         """
         program = self.program
         options = self.options
@@ -626,15 +588,7 @@ class CallMaker:
         if not (program.has_modules or options.is_pickled):
             return NO_HEADER
 
-        if program.has_modules and self._has_only_old_pools and not self._has_warned:
-            self._has_warned = True
-            log.warning(
-                "the pools of %s or their broker are older than Penstock 0.4.0, so calls may run the pools' own files "
-                "instead of the modules of this program: upgrade them",
-                self._queue,
-            )
-
         # A call by name gets the source code only if some pool may run code that is sent with jobs.
         has_sources = options.is_pickled or self._may_take_code
-        header = program.header(bundle, has_sources, options.delay_s)  # This is None until the bundle is stored.
-        return self._connection.run(program.store(bundle, has_sources, options.delay_s)) if header is None else header
+        header = program.header(bundle, has_sources)  # This is None until the bundle is stored.
+        return self._connection.run(program.store(bundle, has_sources)) if header is None else header

@@ -160,7 +160,6 @@ class Executor(futures.Executor):
         version: str | None = None,
         **options: Unpack[JobOptions],
     ) -> None:
-        from ..client.code.program import delay_of
         from .calls import CallOptions
         from .specs import Specs
         from .submitter import Submitter
@@ -181,7 +180,6 @@ class Executor(futures.Executor):
             bundle_settings,
             is_pickled=pickled or pickled_results or is_isolated,
             pickled_results=pickled_results,
-            delay_s=delay_of(options),
             setup=self._broker.setup if self._broker else "",
             initializer=None if initializer is None else partial(initializer, *initargs),
             is_local=self._broker is not None,
@@ -472,7 +470,7 @@ class Executor(futures.Executor):
             chunksize: How many calls share one job, which makes tiny calls much faster. Each call still fails alone,
                 and has its own seed and steps. After a crash, finished calls of the job may run again. Calls stay
                 single jobs if they need to: tasks, calls with `reuse`, `time_limit`, `max_failures`, `ttl` or
-                `max_tasks_per_child`, in a queue with a rate limit or a result queue, and for pools before 0.5.0.
+                `max_tasks_per_child`, and in a queue with a rate limit or a result queue.
             buffersize: The maximum number of submitted calls whose results you have not read. This also limits how many
                 calls run at once. `None` submits all calls immediately. Without `reuse`, a shared broker deletes
                 the results that have been received whenever they add up to 128 MiB.

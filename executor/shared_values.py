@@ -39,10 +39,9 @@ class _Stored:
 class SharedValues:
     """The large values that one executor has stored. Any thread may call `release`, and one at a time the rest."""
 
-    def __init__(self, connection: Connection, store: CodeStore, delay_s: float, may_wait: Callable[[], bool]) -> None:
+    def __init__(self, connection: Connection, store: CodeStore, may_wait: Callable[[], bool]) -> None:
         self._connection = connection
         self._store = store
-        self._delay_s = delay_s
         self._files = files_of(connection)  # None if the values have to be sent to the broker
         self._may_wait = may_wait  # returns whether waiting for running calls can free disk space
         self._stored: dict[str, _Stored] = {}  # by name
@@ -94,8 +93,8 @@ class SharedValues:
 
             # Store the value in the broker under its hash.
             self._use(content_key, len(data), names is not None, used_values)
-            if is_code or not self._store.has(content_key, self._delay_s):
-                self._connection.run(self._store.add(content_key, data, self._delay_s, is_code))
+            if is_code or not self._store.has(content_key):
+                self._connection.run(self._store.add(content_key, data, is_code))
             return content_key
 
         def pack_part(part: Pickled) -> list[Any]:
@@ -113,7 +112,7 @@ class SharedValues:
             # Count this call as a user first, so that the file cannot be deleted after the comparison. With None for
             # the size, `_use` returns False if the file is no longer stored. If the contents differ, take the use back.
             if self._use(name, None, True, used_values):
-                if self._store.has(name, 0) and files.has_contents(name, data):
+                if self._store.has(name) and files.has_contents(name, data):
                     return name
                 self.release([used_values.pop()])
 
@@ -127,7 +126,7 @@ class SharedValues:
         # Store the file. If a file of that name has other contents, try again with a new name.
         while True:
             self._use(name, len(data), is_repeated, used_values)
-            if self._connection.run(self._store.add(name, data, 0, is_code)):
+            if self._connection.run(self._store.add(name, data, is_code)):
                 # Remember the name as the newest candidate for this sample.
                 names[:] = [*(other_name for other_name in names if other_name != name), name][-CANDIDATES_MAX:]
                 return name

@@ -19,7 +19,6 @@ LOGS: Final = "logs"  # the directory for what the batch jobs of `Executor.clust
 RUN: Final = "run"  # the directory whose only subdirectory has the keys and settings of `Executor.cluster`
 READERS_KEY: Final = "readers.key"  # the file in that subdirectory with which `penstock look` connects
 ALLOCATIONS: Final = "allocations"  # a directory with a file for each batch job that may still have to be cancelled
-RECORDED: Final = "recorded"  # This file shows that the study has never had results of Penstock 0.4.0.
 EXIT_TIMEOUT_S: Final = 20.0  # how long the broker of a program that was killed may take to exit
 READER_S: Final = 0.2  # how long `user_of` may hold the lock
 LOCK_POLL_S: Final = 0.05
@@ -50,13 +49,6 @@ def full_disk_error(study: Path) -> PenstockError:
         "no result is lost. To prune the study, free 2 MiB; new calls need more. You can also move the directory to "
         f"another disk, or give up all its results: rm -r {shlex.quote(str(study))}",
     )
-
-
-def has_earlier_results(study: Path) -> bool:
-    """Return whether a study may have results of Penstock 0.4.0. Call this before the study's broker starts."""
-    if not (study / DATA).exists():
-        (study / RECORDED).touch()
-    return not (study / RECORDED).exists()
 
 
 def lock(study: Path) -> int:

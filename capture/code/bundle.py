@@ -29,13 +29,13 @@ class Bundle(NamedTuple):
     is_isolated: bool = False  # if true, jobs run in the program's directory, without the pool's tasks module
     only_for: str = ""  # the submitting program's id if it wants worker processes of its own, and otherwise ""
     variables: tuple[tuple[str, str], ...] = ()
-    argv: tuple[str, ...] = ()  # the program's `sys.argv`, which only earlier releases put here
+    argv: tuple[str, ...] = ()  # the program's `sys.argv`, which only the stored bundles of earlier releases have
     files: tuple[tuple[str, bytes], ...] = ()  # (path, contents) pairs
     initializer: bytes = b""  # the executor's initializer, as a packed call
     variables_file: str = ""  # a temporary JSON file that has `variables`, so that a study does not store them
     is_local: bool = False  # true for the pool of `Executor.local`
     generation: int = 0  # a number that the program raises to get new worker processes
-    disk: tuple[Any, ...] = ()  # the result of `identify_disk` for the working directory, from 0.7.0 on
+    disk: tuple[Any, ...] = ()  # the result of `identify_disk` for the working directory, if the bundle has it
 
     @property
     def version(self) -> str:

@@ -88,7 +88,6 @@ class Findings:
         self._sent: set[str] = set()  # the globals that travel with the call, or that `collect_hinted` has tried
         self.has_code = False  # true if the pickle contains bytecode
         self.copies_generator = False  # true if the call has a random generator, except an argument with a known seed
-        self.has_cache = False  # true if the call uses a `functools.cache`, which pools before 0.4.0 cannot load
         self.modules: set[str] = set()  # the names of the modules that the call refers to
         self.main = vars(sys.modules["__main__"])  # the globals of the script
         # maps the `id` of a value to the mutable globals nested in that value, by name
@@ -483,7 +482,6 @@ class _Pickler(reducers.Pickler):
             return reduced
 
         if cache.__module__ == "__main__" or getattr(cache.__wrapped__, "__globals__", None) is findings.main:
-            findings.has_cache = True
             return _reduce_cache(cache)
         return super().reducer_override(cache)
 

@@ -24,9 +24,9 @@ from ...capture.code.modules import (
     stamp_of,
 )
 from ...capture.code.surroundings import definitions_in, imports_of, library_versions, matching_files, read_variables
-from ...common.errors import InvalidArgument, LimitReached, PermissionDenied, ProtocolError, TooLarge
+from ...common.errors import InvalidArgument, LimitReached, PermissionDenied, TooLarge
 from ...common.system.file_system import identify_disk
-from ...common.units import duration_ms, moment_ms, size_text
+from ...common.units import size_text
 from ...protocol.bundles import Reference
 from ...protocol.headers import BUNDLE, BUNDLED, TARGET, VALUES
 from ...protocol.large_values import read_header_ids
@@ -40,7 +40,7 @@ from .kept import CodeStore
 log = logging.getLogger("penstock")
 
 SCAN_INTERVAL_S: Final = 0.1  # the minimum seconds between two full scans for changed modules and files
-_REFUSALS: Final = (PermissionDenied, InvalidArgument, LimitReached, ProtocolError)
+_REFUSALS: Final = (PermissionDenied, InvalidArgument, LimitReached)
 _SPEC: Final = attrgetter("__spec__")
 
 
@@ -120,24 +120,24 @@ class Program:
         if self._bundle is not None:
             self._bundle = self._bundle._replace(generation=self._bundle.generation + 1)
 
-    def header(self, bundle: Bundle, has_sources: bool, delay_s: float) -> dict[str, str] | None:
+    def header(self, bundle: Bundle, has_sources: bool) -> dict[str, str] | None:
         """Return the job header that refers to this bundle, or None if `store` has to store the bundle first."""
         is_stored = self._stored[0] is bundle and self._stored[1] == has_sources
-        return self._header if self.is_refused or (is_stored and self.code_store.has(self._digest, delay_s)) else None
+        return self._header if self.is_refused or (is_stored and self.code_store.has(self._digest)) else None
 
-    def store(self, bundle: Bundle, has_sources: bool, delay_s: float) -> Steps[dict[str, str]]:
+    def store(self, bundle: Bundle, has_sources: bool) -> Steps[dict[str, str]]:
         """Store the bundle in the broker, and return the job header that refers to it.
 
-        Unless `has_sources` is true, only the hashes of the modules are stored. The bundle is kept long enough for jobs
-        with a delay of `delay_s`. If the broker refuses the bundle, a warning is logged and the header is empty, so
-        jobs are sent without it. If the settings have `is_isolated`, the error is raised instead.
+        Unless `has_sources` is true, only the hashes of the modules are stored. If the broker refuses the bundle, a
+        warning is logged and the header is empty, so jobs are sent without it. If the settings have `is_isolated`, the
+        error is raised instead.
         """
         data = (self._without_secrets(bundle) if has_sources else only_digests(bundle.modules)).pack()
         _check_size(len(data))
         digest = digest_of(data)
 
         try:
-            yield from self.code_store.add(digest, data, delay_s, is_code=True, is_claimed=False)
+            yield from self.code_store.add(digest, data, is_code=True, is_claimed=False)
         except _REFUSALS as error:
             if self._settings.is_isolated:
                 raise
@@ -157,24 +157,24 @@ class Program:
         """Store the latest bundle again, because the broker may have lost it."""
         bundle, has_sources = self._stored
         if bundle is not None:
-            yield from self.store(bundle, has_sources, 0)
+            yield from self.store(bundle, has_sources)
 
     def add_value_ids(self, header: Mapping[str, str], names: Iterable[str]) -> dict[str, str]:
         """Return a job header that also lists the large values with these names, so that the job holds them."""
         ids = dict.fromkeys([*read_header_ids(header), *self.code_store.ids(names)])
         return {**header, VALUES: " ".join(ids)} if ids else {**header}
 
-    def _ensure_stored(self, bundle: Bundle, has_sources: bool, delay_s: float) -> Steps[dict[str, str]]:
+    def _ensure_stored(self, bundle: Bundle, has_sources: bool) -> Steps[dict[str, str]]:
         if not self.code_store.is_claimed:
             yield from self.code_store.claim_again()
-        header = self.header(bundle, has_sources, delay_s)
-        return (yield from self.store(bundle, has_sources, delay_s)) if header is None else header
+        header = self.header(bundle, has_sources)
+        return (yield from self.store(bundle, has_sources)) if header is None else header
 
     def prepare_task_headers(self, module: str, task: str, options: Mapping[str, Any]) -> Steps[dict[str, str]]:
         """Return the headers for the jobs of a task with `bundle=True`. Raises InvalidArgument."""
         if module == "__main__":
             module = self._add_script(task)
-        header = yield from self._ensure_stored(self.refresh_bundle([module]), True, delay_of(options))
+        header = yield from self._ensure_stored(self.refresh_bundle([module]), True)
         return {**header, TARGET: f"{module}:{task}"}
 
     def prepare_map_headers(self, function: Any, is_pickled: bool, options: Mapping[str, Any]) -> Steps[dict[str, str]]:
@@ -192,9 +192,9 @@ class Program:
         # Send the sources only if a pool may run them. Otherwise the hashes of the modules are enough.
         queue = self.code_store.reference.queue
         has_sources = is_pickled or may_take_code((yield from list_pool_offers(queue)), queue)
-        return (yield from self._ensure_stored(bundle, has_sources, delay_of(options)))
+        return (yield from self._ensure_stored(bundle, has_sources))
 
-    def store_state(self, data: Any, delay_s: float) -> Steps[str]:
+    def store_state(self, data: Any) -> Steps[str]:
         """Store a part of the program's state for the workers, and return its hash.
 
         The data goes into the directory `secrets` if there is one, and to the broker otherwise. If the broker refuses
@@ -206,7 +206,7 @@ class Program:
                 file.write(data)
         else:
             try:
-                yield from self.code_store.add(digest, data, delay_s, is_code=True)
+                yield from self.code_store.add(digest, data, is_code=True)
             except _REFUSALS:
                 if self._settings.sends_state:
                     raise
@@ -303,25 +303,11 @@ class Program:
         return tuple(sorted(pair for pair in library_versions().items() if pair[0] not in self._sources))
 
 
-def delay_of(options: Mapping[str, Any]) -> float:
-    """Return the longest delay that jobs with these options have, in seconds."""
-    delays = [duration_ms(delay, "delay") / 1000 for delay in _list_option_values(options, "delay")]
-    dues = [moment_ms(due_time, "due") / 1000 - time.time() for due_time in _list_option_values(options, "due")]
-    return max([0.0, *delays, *dues])
-
-
-def _list_option_values(options: Mapping[str, Any], name: str) -> list[Any]:
-    per_job_values = options.get(f"{name}s")
-    return [
-        value for value in (options.get(name), *(() if per_job_values is None else per_job_values)) if value is not None
-    ]
-
-
 def may_take_code(offers: Sequence[PoolOffer], queue: str) -> bool:
     """Return whether a pool of this queue may run code that is sent with jobs. This is also true if no pool is
     connected yet.
 
-    With an older broker, pools do not announce their tasks, so the answer depends on the modules that they allow.
+    A pool announces only a limited number of its tasks, so the modules that it allows count too.
     """
     return not offers or any(
         (queue, BUNDLED) in offer.runs or EVERYTHING in offer.info.tasks.split() for offer in offers

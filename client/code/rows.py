@@ -1,4 +1,7 @@
-"""Reads and writes a queue's code table. Before 0.5.0, it held bundles and large values as rows of at most 4 MiB."""
+"""Reads and writes a queue's code table, which has the records of runs.
+
+Jobs that were stored before 0.5.0 also have their bundles and large values there, which `fetch` reads.
+"""
 
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -7,7 +10,6 @@ from typing import TYPE_CHECKING, Any, Final
 
 from ...common.errors import AlreadyExists, InvalidArgument, NotFound
 from ...protocol.bundles import TABLE_OPTIONS, Reference
-from ...protocol.large_values import Buffer
 from ...protocol.limits import CHANGES_MAX, DELAY_MAX_MS
 from ...protocol.queue_options import TABLE
 from ..connection.steps import Steps
@@ -16,28 +18,8 @@ from ..session.request import Request
 if TYPE_CHECKING:
     from ..connection.base_connection import BaseConnection
 
-ROW_BYTES: Final = 4 << 20
 KEPT_DAYS: Final = 30
 KEPT_S: Final = KEPT_DAYS * 86_400
-
-
-def store(
-    connection: BaseConnection, reference: Reference, digest: str, data: Buffer, ttl_s: float
-) -> Steps[list[str]]:
-    """Store `data` as rows of the queue's code table, and return their keys. A missing table is created.
-
-    `digest` is the hash of `data`, and is part of each key. The rows expire after `ttl_s`.
-    """
-    # A row must fit into one request, with room to spare.
-    row_size = min(ROW_BYTES, connection.session.max_message * 3 // 4)
-    keys = []
-
-    for number, start in enumerate(range(0, len(data), row_size)):
-        # The number is padded with zeros, so that the keys sort in the order of the parts.
-        key = f"{reference.prefix(digest)}{number:08d}"
-        yield from put(connection, reference.table, key, bytes(data[start : start + row_size]), ttl_s)
-        keys.append(key)
-    return keys
 
 
 def put(connection: BaseConnection, table: str, key: str, value: Any, ttl_s: float) -> Steps[None]:
@@ -68,7 +50,7 @@ def get(connection: BaseConnection, table: str, key: str) -> Steps[Any]:
 
 
 def remove(connection: BaseConnection, table: str, keys: Sequence[str]) -> Steps[None]:
-    """Delete rows that `store` has written."""
+    """Delete the rows with these keys."""
     from ..tables.transaction import BaseTransaction
 
     for start in range(0, len(keys), CHANGES_MAX):

@@ -1,5 +1,8 @@
 """Adds to the broker's explanation of a job what only its body shows: the Python that has pickled a call."""
 
+from contextlib import suppress
+
+from ...common.errors import InvalidArgument, ProtocolError
 from ...protocol.headers import PICKLED, without_suffix
 from ...protocol.pythons import format_python
 from ...protocol.values import unpack
@@ -33,7 +36,10 @@ def _read_python(queue: str, offset: int) -> Steps[str | None]:
         return None
 
     (body,), _ = unpack_payload(payload)
-    match unpack((yield from read_inline(queue, offset, body))):
-        case {"call": bytes(call)}:
-            return read_appendix(call).get("python")
+    with suppress(
+        InvalidArgument, ProtocolError
+    ):  # A malformed body names no Python, and the other reasons still hold.
+        match unpack((yield from read_inline(queue, offset, body))):
+            case {"call": bytes(call)}:
+                return read_appendix(call).get("python")
     return None

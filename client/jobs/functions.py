@@ -12,6 +12,7 @@ retried if its process or pool is lost.
 import io
 import sys
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
@@ -39,22 +40,19 @@ def function_job(
     pickled: bool,
     final: bool = True,
     pickled_results: bool = False,
-    new_format_call: Mapping[str, Any] | None = None,
 ) -> tuple[str, dict[str, Any]]:
     """Return the task and the arguments of a job that calls this function. Raises InvalidArgument.
 
     With `pickled` or `pickled_results`, the whole call is pickled for the task PICKLED. Otherwise the task FUNCTION
     gets the function's name and plain arguments. With `final`, an exception makes the job dead at once.
 
-    `new_format_call` is the same call in the newer format of the task CALL. It is appended to the pickle, where older
-    pools ignore it. So is the Python version, if the pickle contains bytecode.
+    If the pickle contains bytecode, the Python version is appended to it.
     """
     if pickled or pickled_results:
         data = _pickle((function, tuple(args), dict(kwargs)))
-        has_code = b"_make_function" in data  # cloudpickle emits this name for any bytecode
-        if has_code or new_format_call is not None:
+        if b"_make_function" in data:  # cloudpickle emits this name for any bytecode
             # The appendix is followed by its length and an end marker, so that `read_appendix` can find it.
-            appendix = msgpack.packb({"python": PYTHON if has_code else None, "call": new_format_call})
+            appendix = msgpack.packb({"python": PYTHON})
             data += appendix + len(appendix).to_bytes(4, "big") + _APPENDIX_END
         return PICKLED, {"call": data, "final": final} | ({"pickled_results": True} if pickled_results else {})
 
@@ -88,12 +86,20 @@ def name_of(function: Callable[..., Any]) -> str:
 
 
 def read_appendix(call: bytes) -> dict[str, Any]:
-    """Return what `function_job` has appended to a pickle: `python` and `call`. Both may be missing or None."""
+    """Return what has been appended to a pickle. Raises InvalidArgument if that is malformed.
+
+    `python` is the version that the pickle needs. In a job that was stored up to 0.10.0, `call` may be the same call as
+    a body of the task CALL. Both may be missing or None.
+    """
     if not call.endswith(_APPENDIX_END):
         return {}
+
     end = len(call) - len(_APPENDIX_END) - 4
-    appendix: dict[str, Any] = msgpack.unpackb(call[end - int.from_bytes(call[end : end + 4], "big") : end])
-    return appendix
+    with suppress(ValueError):  # msgpack raises this for invalid bytes.
+        appendix = msgpack.unpackb(call[end - int.from_bytes(call[end : end + 4], "big") : end])
+        if isinstance(appendix, dict) and isinstance(appendix.get("python"), str | None):
+            return appendix
+    raise InvalidArgument("the pickle of this call has a malformed appendix", "submit the call again")
 
 
 def make_python_mismatch_error(call_version: str | None, pool_versions: Sequence[str]) -> InvalidArgument:

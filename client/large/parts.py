@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from ...protocol import wire
 from ...protocol.bundles import NO_USER
-from ...protocol.large_values import FILES, PART_BYTES, VALUES_REVISION, Buffer
+from ...protocol.large_values import FILES, PART_BYTES, Buffer
 from ...protocol.limits import ITEMS_MAX
 from ..connection.steps import AllOf, Steps
 from ..session.request import Request
@@ -16,11 +16,6 @@ if TYPE_CHECKING:  # Worker processes must not import ZeroMQ before they need it
 
 PARTS_IN_FLIGHT_MAX: Final = 2  # The most parts that are in flight. More would delay the broker's other clients.
 PAYLOAD_BYTES: Final = 16  # An upper bound for what a payload adds to its only body.
-
-
-def has_values(connection: BaseConnection) -> bool:
-    """Return whether all nodes of the broker can store large values."""
-    return connection.session.revision >= VALUES_REVISION
 
 
 def owner_of(connection: BaseConnection) -> Steps[str]:

@@ -53,9 +53,9 @@ def with_stubs[T](
     """
     threshold = stub_threshold(connection)
     session = connection.session
-    # The bodies are sent unchanged if the broker cannot store values, is an executor's private broker, or all are
-    # small.
-    if not parts.has_values(connection) or session.files or (longest := max(map(len, bodies), default=0)) < threshold:
+    # The bodies are sent unchanged if the broker has not told its limits yet, is an executor's private broker, or all
+    # are small.
+    if not session.max_body or session.files or (longest := max(map(len, bodies), default=0)) < threshold:
         return (yield from steps(bodies))
     if longest > session.max_body:
         raise make_too_large_error("a job", longest, session.max_body)

@@ -21,6 +21,7 @@ NAMED_MAX: Final = 3  # the most changed parts that the summary names
 FORCED: Final = "forced"
 CHANGED: Final = "changed: "  # The start of the state of a call whose input has changed. The input follows.
 UNFIT: Final = "the unfinished job of an equal call has other needs or limits, a lower priority or a later start"
+ONE_RANK: Final = "the stored result of this MPI batch task lacks a record of the files that all ranks have read"
 _REASONS: Final = {
     Stored.NOTHING: "no result is stored for these arguments and this code",
     Stored.FAILED: "the earlier job did not succeed",
@@ -111,6 +112,8 @@ class Tally:
         # Say what has changed: an input of the calls, the pool's code, or a part of this program.
         if inputs := [state.removeprefix(CHANGED) for state in states if state.startswith(CHANGED)]:
             reasons.append(f"{CHANGED}{', '.join(inputs[:NAMED_MAX])}{' and more' if len(inputs) > NAMED_MAX else ''}")
+        if states[ONE_RANK]:
+            reasons.append(ONE_RANK)
         if states[Stored.OTHER_CODE]:
             reasons.append(_REASONS[Stored.OTHER_CODE])
         elif states[Stored.NOTHING] and self.changed:

@@ -10,7 +10,7 @@ from hashlib import sha256
 from typing import Any, Final
 from weakref import WeakValueDictionary
 
-from ...capture.fingerprint import Digests, Parts, digest_of_parts
+from ...capture.fingerprint import ArgumentDigest, Parts, digest_of_parts
 from ...capture.inputs.checks import InputCheck, Viewpoint, setup_warning
 from ...capture.inputs.record import ALL_RANKS, Record
 from ...common.errors import AlreadyExists, PermissionDenied
@@ -25,21 +25,17 @@ from ..connection.base_connection import BaseConnection
 from ..connection.steps import AllOf, Steps
 from ..jobs.other_code import accept_reused
 from ..jobs.spec import JobSpec, Reuse
-from ..jobs.submit import JOIN, Batch, check_revision
+from ..jobs.submit import JOIN, Batch
 from ..messages.in_order import args_of
 from ..messages.producer import BaseProducer
 from ..session.request import Request
 from .last_run import compare_with_last_run
 from .options import ANY_AGE_MS
-from .reports import CHANGED, FORCED, UNFIT
+from .reports import CHANGED, FORCED, ONE_RANK, UNFIT
 
 log = logging.getLogger("penstock")
 
 OPTIONS: Final = "the headers, key or ranks"
-ONE_RANK_WARNING: Final = (
-    "results of {} from a pool of Penstock 0.6.0 or older are reused. It recorded only the files that a job's own rank "
-    "read. If a file has changed that another rank reads, upgrade the pool and pass reuse=False once"
-)
 CACHED_MAX: Final = 1_000
 SKEW_MS: Final = 1_000  # the tolerance for due times, because the broker has another clock
 
@@ -62,11 +58,16 @@ class ReusableCall:
     has_saved: bool = False  # true if an earlier job has left saved values, with which a study can continue
     has_record: bool = False  # whether the earlier job has a record of its inputs
     has_all_ranks: bool = False  # whether that record is known to have the inputs of all ranks of an MPI batch
-    earlier: str = ""  # the id that Penstock 0.4.0 gave the call
     first: ReusableCall | None = None  # an equal call in the same request, whose job this call joins
     outdated: int | None = None  # the offset of an earlier job whose inputs have changed
     outputs: Sequence[str] = ()  # the files that this earlier job has written
     dropped: str = ""  # the changed input because of which saved values cannot be used
+
+    def drop_result(self, reason: str) -> None:
+        """Make the call run although it has a stored result. `reason` becomes its state."""
+        self.outdated = self.offset
+        self.offset = None
+        self.state = reason
 
     def terms(self) -> Terms:
         _, headers, args = part_of(self.batch, [self.index])
@@ -113,8 +114,6 @@ class StoredResults:
 
     def __init__(self, connection: BaseConnection, queue: str) -> None:
         self.queue = queue
-        self.has_earlier = True  # false if the queue cannot have results of Penstock 0.4.0
-        self.claims: dict[str, str] = {}  # the ids of such results, and the ids of the calls that have taken them
         self.reported: set[str] = set()  # the tasks of which the user has been told that some inputs are not checked
         self._connection = connection
         self._user = ""
@@ -136,7 +135,6 @@ class StoredResults:
         # Look up the user once, and check once for each age that the queue keeps results that long.
         if not self._user:
             user = (yield Request("whoami", {})).body["user"]
-            check_revision(self._connection, "reuse results")
             self._user = user or NO_USER
         if reuse_ms not in self._checked_ages:
             yield from self._compare_options(reuse_ms)
@@ -156,10 +154,6 @@ class StoredResults:
             self._changes[name, digest] = changed
         return self._user.encode() + digest, changed
 
-    def earlier_prefix(self, parts: Parts) -> bytes:
-        """Return the prefix of the ids of Penstock 0.4.0, or nothing if the queue has none. Call `prepare` first."""
-        return self._user.encode() + digest_of_parts(parts) if self.has_earlier else b""
-
     def warn(self, name: str, doubt: Exception | str) -> None:
         """Warn once that calls of the function `name` cannot be reused."""
         self._warn_once(f"{name} runs again, because {doubt}")
@@ -173,9 +167,7 @@ class StoredResults:
         for call, (changed, outputs) in zip(calls, check.check_records(records), strict=True):
             call.has_record = True
             if changed:
-                call.outdated = call.offset
-                call.offset = None
-                call.state = CHANGED + changed
+                call.drop_result(CHANGED + changed)
                 call.outputs = outputs
 
     def check_setup(self, calls: Sequence[ReusableCall]) -> None:
@@ -276,19 +268,15 @@ class StoredResults:
             call.has_saved = offset in saved
 
         # Check the jobs that have a record of their inputs.
-        if "inputs" in body:
-            recorded = {*body["inputs"]}
-        else:  # A broker of 0.4.0 does not say which jobs have a record.
-            recorded = saved | {offset for _, offset, state in matches if state == Stored.DONE}
-        if recorded:
+        if recorded := {*body["inputs"]}:
             yield from self._check_saved_inputs([(call, offset) for call, offset, _ in matches if offset in recorded])
 
     def _accept_results(self, calls: Sequence[ReusableCall]) -> None:
-        """Accept the results that the calls reuse, and warn if a record may lack the inputs of some ranks."""
-        done = [call for call in calls if call.state == Stored.DONE]
-        if self.viewpoint.is_mpi_batch and not all(call.has_all_ranks for call in done):
-            self._warn_once(ONE_RANK_WARNING.format(self.viewpoint.name))
-        accept_reused(self.queue, (call.offset for call in done))
+        """Accept the results that the calls reuse, except those of an MPI batch that may lack some ranks' inputs."""
+        for call in calls:
+            if call.state == Stored.DONE and self.viewpoint.is_mpi_batch and not call.has_all_ranks:
+                call.drop_result(ONE_RANK)
+        accept_reused(self.queue, (call.offset for call in calls if call.state == Stored.DONE))
 
     def add(
         self, producer: BaseProducer[Any], batch: Batch, calls: Sequence[ReusableCall], reuse: Reuse
@@ -345,14 +333,13 @@ def _is_not_outdated(call: ReusableCall, offset: int | None) -> bool:
 
 
 def job_id(prefix: bytes, arguments: bytes) -> str:
-    """Return the deduplication id for a call, given the result of `prepare` and the digest of its arguments."""
+    """Return a deduplication id that depends on both arguments."""
     return "reuse-" + sha256(prefix + arguments).hexdigest()[:32]
 
 
-def ids_of(prefix: bytes, earlier_prefix: bytes, arguments: Digests) -> tuple[str, str]:
-    """Return the id of a call, and its id in Penstock 0.4.0, which is "" without `earlier_prefix`."""
-    earlier = job_id(earlier_prefix, arguments.unordered) if earlier_prefix else ""
-    return job_id(prefix, arguments.ordered + b"in order"), earlier
+def id_of_call(prefix: bytes, arguments: ArgumentDigest) -> str:
+    """Return the id of a call, given the result of `prepare` and the digest of its arguments."""
+    return job_id(prefix, arguments.digest + b"in order")
 
 
 def part_of(batch: Batch, indexes: Sequence[int]) -> Batch:

@@ -9,7 +9,7 @@ import os
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
-from ...capture.fingerprint import Digests, Fingerprint, Scope, read_loaded_sources
+from ...capture.fingerprint import ArgumentDigest, Fingerprint, Scope, read_loaded_sources
 from ...capture.inputs.checks import Viewpoint
 from ...capture.objects.digests import Doubt
 from ...protocol import values
@@ -23,10 +23,9 @@ from ..jobs.spec import JobSpec, Reuse
 from ..jobs.submit import Batch, OnSkip, PackedJobs, batches_of, submit_many
 from ..messages.producer import BaseProducer
 from ..types.job_ids import Span, spans_of
-from .earlier import find_earlier
 from .last_run import VERSION
 from .reports import Tally
-from .stored import ReusableCall, StoredResults, find_missing, ids_of, job_id, part_of, with_options
+from .stored import ReusableCall, StoredResults, find_missing, id_of_call, job_id, part_of, with_options
 
 # With one of these options, a job's result depends on other jobs, or the caller has chosen how to find equal jobs.
 _EXCLUDING_OPTIONS: Final = ("after", "afters", "id", "ids", "once")
@@ -51,11 +50,11 @@ def record_key(prefix: bytes, version: str | None, declares_files: bool = False)
 
 def identify(
     stored: StoredResults, spec: JobSpec, bodies: PackedJobs, tally: Tally
-) -> Steps[tuple[JobSpec, list[tuple[str, str]], str]]:
+) -> Steps[tuple[JobSpec, list[str], str]]:
     """Compute the ids under which the results of these jobs are stored for reuse.
 
-    Return the spec with the headers for reuse, a pair for each job (its id, and its id in Penstock 0.4.0), and "". If
-    the jobs cannot be reused, warn, and return the unchanged spec, no ids, and the reason.
+    Return the spec with the headers for reuse, the id of each job, and "". If the jobs cannot be reused, warn, and
+    return the unchanged spec, no ids, and the reason.
     """
     name = str(spec)
     options = spec.options
@@ -80,7 +79,6 @@ def identify(
     name = spec.source._job_name or name  # This tells different tasks with one name and `version` apart.
     parts = with_options(fingerprint.parts, spec) | {"the name": name.encode()}
     prefix, tally.changed = yield from stored.prepare(name, parts, spec.reuse.age_ms)
-    earlier_prefix = b"" if spec.inputs else stored.earlier_prefix(parts)  # for the ids of Penstock 0.4.0
 
     # Tell the worker which code to expect and to record its inputs, and set the context for checking stored inputs.
     headers = {REUSE: reuse_header_of(fingerprint), RECORDED: record_key(prefix, spec.source._version)}
@@ -88,7 +86,7 @@ def identify(
     stored.viewpoint = Viewpoint(name, os.getcwd(), unwatched=tally.unwatched.add, is_mpi_batch=is_mpi_batch)
     # If the arguments come from parent jobs (`spec.inputs`), the ids also depend on these parents.
     prefix += yield from identify_parents(spec.queue, spec.inputs)
-    return spec.with_headers(headers), [ids_of(prefix, earlier_prefix, digest) for digest in digests], ""
+    return spec.with_headers(headers), [id_of_call(prefix, digest) for digest in digests], ""
 
 
 def submit_reusing(
@@ -132,13 +130,12 @@ def submit_reusing(
     return submitted
 
 
-def _make_calls(batch: Batch, ids: Sequence[tuple[str, str]]) -> list[ReusableCall]:
-    """Return a call for each job of a batch, given its id and its id in Penstock 0.4.0."""
-    calls = [ReusableCall(id, batch, index, earlier=earlier) for index, (id, earlier) in enumerate(ids)]
+def _make_calls(batch: Batch, ids: Sequence[str]) -> list[ReusableCall]:
+    """Return a call for each job of a batch, given its id."""
+    calls = [ReusableCall(id, batch, index) for index, id in enumerate(ids)]
     for call, header in zip(calls, batch.headers or (), strict=True):
         if header and LABELS in header:  # A job keeps its labels, so other labels need another job.
             call.id = job_id(call.id.encode(), header[LABELS])
-            call.earlier = job_id(call.earlier.encode(), header[LABELS])
     return calls
 
 
@@ -152,15 +149,13 @@ def _find_or_submit(
     yield from ref.tie(stored.find(calls, reuse))
     if ref.incarnation is None:
         yield from ref.ask()
-    # Also look under the ids that Penstock 0.4.0 used.
-    yield from find_earlier(stored, calls, reuse)
 
     if missing := find_missing(calls):
         yield from stored.add(producer, part_of(batch, missing), [calls[index] for index in missing], reuse)
 
 
-def _digest_call(fingerprint: Fingerprint, spec: JobSpec, body: bytes) -> Digests:
-    """Return the digests of a call. It includes the number of positional arguments if a wrapper may depend on it."""
+def _digest_call(fingerprint: Fingerprint, spec: JobSpec, body: bytes) -> ArgumentDigest:
+    """Return the digest of a call. It includes the number of positional arguments if a wrapper may depend on it."""
     arguments = values.unpack(body)
     form = _conversion_key(spec, body)
     parameters = spec.source._parameters

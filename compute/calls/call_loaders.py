@@ -158,7 +158,7 @@ def load_pickled(call: bytes, final: bool = False, pickled_results: bool = False
     # Loading bytecode from another Python version could crash this process.
     if appendix.get("python") not in (None, PYTHON):
         raise FinalError from make_python_mismatch_error(appendix["python"], [PYTHON])
-    if appendix.get("call"):
+    if appendix.get("call"):  # Executors up to 0.10.0 appended the body of CALL while they knew no pool.
         return load_bundled(**appendix["call"], final=final, pickled_results=pickled_results)
 
     from ...capture.objects import bytecode  # The workers of tasks do not need this package.
@@ -170,7 +170,7 @@ def load_bundled(
     function: Any, arguments: Any, namespace: str, final: bool = False, pickled_results: bool = False,
     state: bool = False, block: bool = False,
 ) -> LoadedCall:  # fmt: skip
-    """Load a pickled call. `state` only makes older pools refuse a call that needs the state of its program."""
+    """Load a pickled call. `state` has no effect, but jobs from programs up to 0.10.0 have this field."""
     load = partial(_unpickle_block, pickled_results) if block else programs.load
     return _unpickle(partial(load, function, arguments, namespace), final, pickled_results)
 

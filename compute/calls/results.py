@@ -193,10 +193,10 @@ def _attach_pickle(error: Exception, carrier: Exception, running: Running | None
             keep_pickle(carrier, data, has_room=running is not None)
             return
 
-        # Older programs, and all programs if the exception cannot be saved, get a shortened exception.
+        # A program gets a shortened exception if the whole one cannot be saved or read.
         arguments = arguments_of(error)
         short_pickle = _dumps(type(error)(*unpack(arguments)) if arguments else WithoutInit(error, is_short=True))
-        # The name after the pickle tells newer programs to read the saved value. The margin of 100 bytes leaves room
+        # The name after the pickle tells the program to read the saved value. The margin of 100 bytes leaves room
         # for that name. If even the short pickle is too large, a pickle of None replaces it.
         keep_pickle(
             carrier, (short_pickle if len(short_pickle) < ARGUMENTS_MAX - 100 else _dumps(None)) + SAVED_ERROR.encode()

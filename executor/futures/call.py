@@ -63,7 +63,6 @@ class Reader(Protocol):
     queue: str
     connection: Connection
     loader: ResultLoader
-    has_failures: bool
     refusals: dict[str, Exception]
 
     def withdraw(self, calls: Iterable[Call], running: bool = False) -> int: ...
@@ -231,7 +230,6 @@ class Call(Sample):
             self._future = None
 
     def fail(self, error: Exception) -> None:
-        self.reader.has_failures = True
         if (future := self._future) is not None:
             with suppress(InvalidStateError):
                 future.set_exception(error)

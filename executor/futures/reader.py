@@ -43,7 +43,6 @@ from ...common.errors import NoQuorum, NotFound, PenstockError, SessionExpired, 
 from ...protocol.headers import CALL, FROM_PARENTS, TASK
 from ...protocol.job_status import IN_HAND, UNFINISHED, JobStatus
 from ...protocol.large_values import is_stub
-from ...protocol.version import PROTOCOLS, TASKS_PROTOCOL
 from ..client_access import QueueAccess
 from .call import COPIED_BYTES, Call, KnownJob, Reader
 from .futures import AdoptedFuture, Begun, JobFuture, as_call, call_of
@@ -61,7 +60,6 @@ WARN_AT_IDLE_READS = {WARN_AFTER_S * 1000 // WAIT_MS * 10**times for times in ra
 VERSION_CHECK_READS = 5
 PRINT_INTERVAL_S = 1.0
 HOLD_BACK_S = 0.02
-FILTER_REVISION = PROTOCOLS[TASKS_PROTOCOL].revision  # Such a broker can send outcomes without their results.
 
 
 def _is_call(job: PackedJob) -> bool:
@@ -91,7 +89,6 @@ class FutureReader:
         self.queue = access.name
         self.connection = access.connection
         self.refusals: dict[str, Exception] = {}  # By job id, why a call was cancelled for lack of nodes.
-        self.has_failures = False  # true once a future has failed; its job may run again, so the stored code must stay
         # A function that returns an error if no pool has the Python version that the pickled calls need.
         self.find_version_mismatch: Callable[[], Exception | None] = lambda: None
         # the error for all futures, set when the broker of `Executor.local` has exited
@@ -506,7 +503,7 @@ class FutureReader:
         If nothing arrives for a while, check whether any pool can run the calls.
         """
         # Read outcomes for up to WAIT_MS. With `may_filter`, the broker may send outcomes without their results.
-        may_filter = not self._is_patient and self.connection.session.revision >= FILTER_REVISION
+        may_filter = not self._is_patient
         outcomes = self._run(self._ref.tie(stream.read_own(WAIT_MS, self._admit_and_list_offsets, may_filter)))
         self._fail_lost()
 

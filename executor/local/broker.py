@@ -24,7 +24,7 @@ from ...common.warnings import warn, warn_once
 from ...protocol.headers import AS_TASK
 from ...protocol.job_needs import NEED_OPTIONS, Room, pack_needs, ranks_for
 from ..cluster_settings import Nodes, describe_current_job, is_in_a_call, needs_in
-from ..study import DATA, OPENED, full_disk_error, has_earlier_results, lock
+from ..study import DATA, OPENED, full_disk_error, lock
 
 PROGRAM = "penstock.executor.local.process"
 CTRL_C_POLL_S = 0.002
@@ -74,7 +74,6 @@ class LocalBroker:
 
         # The child process inherits the study's lock. It reads its settings from stdin, and replies through a pipe.
         locks = [] if study is None else [lock(study)]
-        self.has_earlier_results = study is not None and has_earlier_results(study)
         reply_reader, reply_writer = os.pipe()
         settings = {
             "parent": self._pid, "answer": reply_writer, "ranks": ranks, "jobs_per_process": jobs_per_process,

@@ -1,7 +1,7 @@
 """Records which jobs answer the calls of a study's run. The jobs cannot say this, since a reused call leaves no job.
 
 A run is one process of a script, one executor in a notebook, or one `job run --resume`. The record consists of rows in
-the queue's code table, which earlier releases ignore. Each function keeps only the rows of the latest run that has
+the queue's code table. Each function keeps only the rows of the latest run that has
 called it. A row is a dictionary, and readers ignore the keys that they do not know:
 
 | key | contents |

@@ -40,16 +40,16 @@ def test_equal_arguments_have_one_fingerprint():
     assert digest(a=1, b=[2]) == digest(b=[2], a=1)
 
 
-def test_the_order_of_a_dictionary_or_an_array_counts_except_in_the_ids_of_0_4_0():
+def test_the_order_of_a_dictionary_or_an_array_counts_except_in_the_unordered_digest():
     arrays = [([np.ones((2, 3), order=order)], {}) for order in "CF"]
     for function, calls in [
         (len, [([{"a": 1, "b": 2}], {}), ([{"b": 2, "a": 1}], {})]),
         (dict, KEYWORDS),
         (len, arrays),
     ]:
-        one, other = (Fingerprint(function, SCOPE).of_arguments(*call) for call in calls)
-        assert one.ordered != other.ordered
-        assert one.unordered == other.unordered
+        fingerprint = Fingerprint(function, SCOPE)
+        assert len({fingerprint.of_arguments(*call).digest for call in calls}) == 2
+        assert len({fingerprint.of_unordered_arguments(*call) for call in calls}) == 1
 
 
 def test_different_arguments_have_different_fingerprints():

@@ -5,7 +5,7 @@ import sys
 
 import pytest
 from kit.same_answer import files_containing
-from upgrade.old_release import FIFTH, FOURTH, OldRelease
+from upgrade.old_release import LAST, OldRelease
 
 pytestmark = pytest.mark.slow
 
@@ -123,8 +123,8 @@ def test_a_script_that_changes_nothing_gets_no_warning(desk, allowed, options):
 
 
 @pytest.mark.long
-def test_a_pool_of_an_earlier_release_reseeds_global_generators_that_have_no_seed(desk):
-    desk.pool("--allow", "*", program=OldRelease(desk.directory / "old", FIFTH).program)
+def test_a_pool_of_the_last_release_reseeds_global_generators_that_have_no_seed(desk):
+    desk.pool("--allow", "*", program=OldRelease(desk.directory / "old", LAST).program)
     done = desk.python("""
         import random, numpy, penstock
 
@@ -140,21 +140,3 @@ def test_a_pool_of_an_earlier_release_reseeds_global_generators_that_have_no_see
             print([there == here for there, here in zip(executor.submit(draw).result(), draw())])
     """)
     assert done.stdout == "[False, False, False, True]\n"
-
-
-@pytest.mark.long
-def test_a_pool_of_0_4_0_takes_copies_of_imported_objects_and_refuses_state(desk):
-    desk.write("config.py", CONFIG)
-    desk.pool("--allow", "*", program=OldRelease(desk.directory / "old", FOURTH).program)
-    script = """
-        import penstock
-        from config import SETTINGS
-
-        for options in ({"pickled": True}, {"state": True}):
-            with penstock.Executor(queue=QUEUE, **options) as executor:
-                future = executor.submit(lambda: SETTINGS["steps"])
-                print(future.exception() or future.result())
-    """
-    copied, refused = run(desk, script).stdout.split("\n", 1)
-    assert copied == "10"
-    assert "state" in refused

@@ -1,7 +1,7 @@
 """`map` with `chunksize` sends blocks of calls, and each call behaves as if it were a job of its own."""
 
 import pytest
-from upgrade.old_release import FOURTH, unpack_release
+from upgrade.old_release import LAST, unpack_release
 
 pytestmark = pytest.mark.slow
 
@@ -115,9 +115,9 @@ def test_a_study_reuses_single_calls_whatever_the_chunksize(desk):
     """)
 
 
-@pytest.mark.long_except("None-6")
-@pytest.mark.parametrize(("release", "jobs"), [(None, 6), (FOURTH, 60)])
-def test_a_block_is_one_job_unless_a_pool_is_too_old(desk, release, jobs):
+@pytest.mark.long_except("None")
+@pytest.mark.parametrize("release", [None, LAST])
+def test_a_block_is_one_job(desk, release):
     old = {"program": tuple(unpack_release(desk.directory / "old", release).program)} if release else {}
     desk.pool("--allow=*", "--no-mpi", **old)
     desk.python("""
@@ -126,4 +126,4 @@ def test_a_block_is_one_job_unless_a_pool_is_too_old(desk, release, jobs):
             with penstock.Executor(queue=QUEUE, pickled=pickled) as executor:
                 assert [*executor.map(divmod, range(30), [7] * 30, chunksize=10)] == [divmod(n, 7) for n in range(30)]
     """)
-    assert desk.client.describe(desk.queue).next == jobs
+    assert desk.client.describe(desk.queue).next == 6

@@ -11,13 +11,15 @@ from pathlib import Path
 import psutil
 import pytest
 from kit.waiting import wait_until
-from upgrade.old_release import FIFTH, FOURTH, LAST, SIXTH, THIRD, unpack_release
+from upgrade.old_release import LAST, unpack_release
 
 from penstock.broker.offline.export import read_all
 from penstock.cli.local.private_daemon import PrivateDaemon
 from penstock.cli.local.processes import stop
 from penstock.client.connection.operations import ask
+from penstock.client.jobs.functions import VERSIONED_CALL
 from penstock.client.large import parts
+from penstock.protocol.headers import CALL
 from penstock.protocol.large_values import read_header_ids
 
 pytestmark = pytest.mark.slow
@@ -411,17 +413,35 @@ with penstock.Executor(queue=QUEUE) as executor:
     assert executor.submit(model.rate, 2).result(60) == 4
 with penstock.Executor(queue=QUEUE, pickled_results=True) as executor:
     assert executor.submit(lambda: model.rate(3)).result(60) == 6
+
+import functools, numpy
+from model import SETTINGS
+mapped = numpy.memmap("mapped.bin", "u1", "w+", shape=3)
+
+@functools.cache
+def read_steps():
+    return SETTINGS["steps"]
+
+def write():
+    mapped[1] = read_steps()
+    return SETTINGS is model.SETTINGS
+
+for state in (False, True):
+    mapped[1] = 0
+    with penstock.Executor(queue=QUEUE, pickled=True, state=state) as executor:
+        assert executor.submit(write).result(60) is True
+    assert mapped[1] == 10
 """
 
 
-@pytest.mark.long_except(f"{LAST}-client")
+@pytest.mark.long_except("client")
 @pytest.mark.parametrize("old", ["client", "pool", "daemon"])
-@pytest.mark.parametrize("version", [THIRD, FOURTH, FIFTH, SIXTH, LAST])
-def test_programs_work_if_one_side_is_of_an_earlier_release(desk, version, old):
-    release = unpack_release(desk.directory / "release", version)
+def test_programs_work_if_one_side_is_of_the_last_release(desk, old):
+    release = unpack_release(desk.directory / "release", LAST)
     desk.write(
         "model.py",
-        "import penstock\ndef rate(x): return 2 * x\n@penstock.task(queue=QUEUE)\ndef square(x): return x * x",
+        "import penstock\nSETTINGS = dict(steps=10)\ndef rate(x): return 2 * x\n"
+        "@penstock.task(queue=QUEUE)\ndef square(x): return x * x",
     )
     daemon = PrivateDaemon()
     daemon.program = release.program if old == "daemon" else daemon.program
@@ -429,9 +449,22 @@ def test_programs_work_if_one_side_is_of_an_earlier_release(desk, version, old):
         desk.environment["PENSTOCK_ENDPOINT"] = daemon.endpoint
         program = {"program": tuple(release.program)} if old == "pool" else {}
         desk.pool("--tasks=model", "--allow=*", "--allow-commands", **program)
-        done = desk.python(BOTH_RELEASES, **({"PYTHONPATH": str(release.path)} if old == "client" else {}))
-        assert ("older than Penstock 0.4.0" in done.stderr) == (version == THIRD and old != "client")
+        desk.python(BOTH_RELEASES, **({"PYTHONPATH": str(release.path)} if old == "client" else {}))
         stop(desk.pools.pop())
+
+
+def test_a_call_with_bytecode_names_its_python_before_any_pool_is_known(desk):
+    desk.client.create_queue(desk.queue)
+    desk.python("""
+        import os, penstock
+        executor = penstock.Executor(queue=QUEUE, pickled=True)
+        print(executor.submit(lambda: 3).job_id, executor.submit(abs, -4).job_id, flush=True)
+        os._exit(0)
+    """)
+    jobs = [desk.client.job(f"{desk.queue}/{offset}") for offset in range(2)]
+    assert [job.describe().task for job in jobs] == [VERSIONED_CALL, CALL]
+    desk.pool("--allow=*", "--no-mpi")
+    assert [job.result(60) for job in jobs] == [3, 4]
 
 
 def test_a_call_with_a_list_as_its_argument_sees_the_latest_state_of_a_module(desk):

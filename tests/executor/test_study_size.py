@@ -122,10 +122,8 @@ def test_a_crash_while_a_study_shrinks_loses_nothing(desk, step):
 
 
 @pytest.mark.long
-def test_the_release_before_small_studies_reuses_their_results(desk):
-    old_path = str(OldRelease(desk.directory / "old", NINTH).path)
-    run_study(desk)
-    assert "3 reused, 1 " in run_study(desk, calls=4, PYTHONPATH=old_path)
+def test_a_study_of_a_release_before_small_studies_shrinks(desk):
+    run_study(desk, calls=4, PYTHONPATH=str(OldRelease(desk.directory / "old", NINTH).path))
     assert occupied_bytes(desk.directory / "study") > 16 << 20
 
     assert "4 reused" in run_study(desk, calls=4)

@@ -1,4 +1,4 @@
-"""Named tuples, counters and dataclasses cross between 0.9.0 and the working tree, in jobs and in their results."""
+"""Named tuples, counters and dataclasses cross between releases, in jobs and in their results."""
 
 import json
 import sys
@@ -6,7 +6,7 @@ import sys
 import pytest
 from kit.desk import desk, shared_daemon  # noqa: F401
 
-from .old_release import NEXT, NINTH, OldRelease, unpack_release
+from .old_release import LAST, NEXT, NINTH, OldRelease, unpack_release
 
 pytestmark = pytest.mark.slow
 
@@ -64,7 +64,7 @@ def run_script(desk, release):  # noqa: F811
 
 @pytest.fixture
 def releases(tmp_path):
-    return unpack_release(tmp_path / "old", NINTH), OldRelease(tmp_path / "new", NEXT)
+    return unpack_release(tmp_path / "old", LAST), OldRelease(tmp_path / "new", NEXT)
 
 
 def start_pools(desk, parent_release, child_release):  # noqa: F811
@@ -73,34 +73,23 @@ def start_pools(desk, parent_release, child_release):  # noqa: F811
     desk.pool("--tasks=routes", program=child_release.program)
 
 
-def test_results_of_an_old_pool_stay_plain_and_a_new_pool_takes_the_jobs_of_both_releases(desk, releases):  # noqa: F811
-    old, new = releases
-    start_pools(desk, parent_release=old, child_release=new)
+@pytest.mark.parametrize("old_pool", ["parent", "child"])
+def test_annotated_values_pass_between_this_version_and_the_last_release(desk, releases, old_pool):  # noqa: F811
+    start_pools(desk, *(releases if old_pool == "parent" else reversed(releases)))
 
-    seen_by_old, _ = run_script(desk, old)
-    seen_by_new, warnings = run_script(desk, new)
-
-    for seen in seen_by_old, seen_by_new:
-        assert seen["results"] == [PLAIN_POINTS, PLAIN_COUNTS, ROUTE]
-        assert seen["child"] == [PLAIN_POINTS, PLAIN_COUNTS, ROUTE]
-    assert "plain" in warnings
-    assert seen_by_old["arguments"] == [PLAIN_POINTS, PLAIN_COUNTS, "None"]
-    assert seen_by_old["arguments with a dataclass"] == [PLAIN_POINTS, PLAIN_COUNTS, ROUTE]
-    assert seen_by_new["arguments"] == [POINTS, COUNTS, "None"]
-    assert seen_by_new["arguments with a dataclass"] == [POINTS, COUNTS, ROUTE]
+    for release in releases:
+        seen, warnings = run_script(desk, release)
+        assert "plain" not in warnings
+        assert seen["results"] == seen["child"] == [POINTS, COUNTS, ROUTE]
+        assert seen["arguments"] == [POINTS, COUNTS, "None"]
+        assert seen["arguments with a dataclass"] == [POINTS, COUNTS, ROUTE]
 
 
-def test_both_releases_read_the_results_of_a_new_pool_and_an_old_pool_takes_their_jobs(desk, releases):  # noqa: F811
-    old, new = releases
-    start_pools(desk, parent_release=new, child_release=old)
+def test_the_arguments_in_a_job_of_0_9_0_stay_plain(desk, releases, tmp_path):  # noqa: F811
+    _, new = releases
+    start_pools(desk, new, new)
 
-    seen_by_old, _ = run_script(desk, old)
-    seen_by_new, warnings = run_script(desk, new)
+    seen, _ = run_script(desk, unpack_release(tmp_path / "ninth", NINTH))
 
-    assert seen_by_new["results"] == [POINTS, COUNTS, ROUTE]
-    assert "plain" not in warnings
-    assert seen_by_old["results"] == [PLAIN_POINTS, PLAIN_COUNTS, ROUTE]
-    for seen in seen_by_old, seen_by_new:
-        assert seen["child"] == [PLAIN_POINTS, PLAIN_COUNTS, ROUTE]
-        assert seen["arguments"] == [PLAIN_POINTS, PLAIN_COUNTS, "None"]
-        assert seen["arguments with a dataclass"] == [PLAIN_POINTS, PLAIN_COUNTS, ROUTE]
+    assert seen["arguments"] == [PLAIN_POINTS, PLAIN_COUNTS, "None"]
+    assert seen["arguments with a dataclass"] == [PLAIN_POINTS, PLAIN_COUNTS, ROUTE]

@@ -17,7 +17,7 @@ import pytest
 from penstock.testing import Broker
 
 from . import pickled_objects
-from .old_release import NEXT, NINTH, OldRelease, unpack_release
+from .old_release import LAST, NEXT, NINTH, OldRelease, unpack_release
 
 PICKLED_NAMES = {
     "penstock.client.types.job_errors.WithoutInit": "",
@@ -75,12 +75,13 @@ def run_script(release, action, path):
 
 
 @pytest.mark.slow
-def test_release_0_9_0_and_the_working_tree_use_each_others_pickles(tmp_path: Path):
-    releases = [unpack_release(tmp_path / "old", NINTH), OldRelease(tmp_path / "new", NEXT)]
+def test_the_working_tree_loads_stored_pickles_and_the_last_release_loads_its_pickles(tmp_path: Path):
+    ninth, last = (unpack_release(tmp_path / version, version) for version in (NINTH, LAST))
+    new = OldRelease(tmp_path / "new", NEXT)
     descriptions = []
-    for writer in releases:
+    for writer, reader in [(last, last), (ninth, new), (last, new), (new, last), (new, new)]:
         run_script(writer, "dump", tmp_path / "objects.pickle")
-        descriptions += [run_script(reader, "load", tmp_path / "objects.pickle") for reader in releases]
+        descriptions.append(run_script(reader, "load", tmp_path / "objects.pickle"))
 
     assert "datetime.date(2026, 3, 2)" in descriptions[0]
-    assert descriptions == descriptions[:1] * 4
+    assert descriptions == descriptions[:1] * 5

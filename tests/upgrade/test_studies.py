@@ -13,7 +13,7 @@ from penstock.client.stats.reading import read_periods
 
 from . import keep, studies
 from .keep import Kept
-from .old_release import RELEASES
+from .old_release import FOURTH, RELEASES
 
 pytestmark = [pytest.mark.slow, pytest.mark.long_except("killed")]
 
@@ -59,9 +59,14 @@ def test_a_pool_runs_a_stored_bundle_and_adds_to_the_run_records(
 
 
 @pytest.mark.long_except("0.6.0-killed")
-def test_stored_results_are_reused(client: penstock.Client, variables: dict[str, str]) -> None:
+def test_stored_results_are_reused(
+    request: pytest.FixtureRequest, client: penstock.Client, variables: dict[str, str]
+) -> None:
     ids = studies.enqueue(variables, 1, 2, 3, 0)
-    assert ids == ["scaled/0", "scaled/1", "scaled/3", "scaled/4"], "only the call that failed gets a new job"
+    if request.node.callspec.params["kept"][0] == FOURTH:
+        assert ids == ["scaled/4", "scaled/5", "scaled/6", "scaled/7"], "the calls of 0.4.0 run once more"
+    else:
+        assert ids == ["scaled/0", "scaled/1", "scaled/3", "scaled/4"], "only the call that failed gets a new job"
     assert client.job_array("scaled/0-1").results(LIMIT_S) == [12, 6]
 
 

@@ -1,16 +1,20 @@
 """`Executor.local("study")` reuses the results that an earlier release has stored in the directory."""
 
+import json
+import subprocess
 import sys
 from pathlib import Path
 
 import pytest
 from kit.dated_daemon import set_date
 
+from penstock.cli.local.processes import PENSTOCK
+
 from . import keep, keep_study
 from .old_release import FIFTH, FOURTH, RELEASES, unpack_release
 
 pytestmark = pytest.mark.slow
-VERSIONS = [*filter(keep.has_studies, RELEASES)]
+VERSIONS = [version for version in RELEASES if keep.has_studies(version) and version != FOURTH]
 
 # The study has the inputs 0 to 2, and the tests add the input 3.
 HEIGHTS = {"by_code": [0, 0.25, 1, 2.25], "by_version": [0, 0.25, 1, 2.25]}
@@ -26,7 +30,7 @@ def test_only_new_calls_run_in_a_kept_study(version: str, tmp_path: Path, monkey
     assert keep_study.run(tmp_path / "moved", 4) == (HEIGHTS, again + NEW_CALLS)
 
 
-@pytest.mark.parametrize("version", [version for version in VERSIONS if version != FOURTH])
+@pytest.mark.parametrize("version", VERSIONS)
 def test_an_interrupted_study_is_reused_whole_and_continues(version, tmp_path, capfd, monkeypatch):
     written = keep_study.unpack(version, project := tmp_path / "moved")
     if written["python"] == sys.implementation.cache_tag:
@@ -41,27 +45,23 @@ def test_an_interrupted_study_is_reused_whole_and_continues(version, tmp_path, c
     assert "reuse=False" not in capfd.readouterr().err
 
 
-@pytest.mark.long
-def test_old_results_cause_one_warning_until_they_are_computed_again(tmp_path, capfd, monkeypatch):
-    def edit(old, new):
-        text = (project / "throws.py").read_text()
-        assert old in text
-        (project / "throws.py").write_text(text.replace(old, new))
+def test_the_calls_of_0_4_0_run_once_more_and_its_results_stay_readable(tmp_path, monkeypatch):
+    """That release recorded no files, libraries or settings, so its results may be outdated."""
+
+    def read_heights(*options):
+        command = [*PENSTOCK, "study", "results", str(project / "study"), "--json", *options]
+        table = subprocess.run(command, capture_output=True, text=True, timeout=60, check=True).stdout
+        return sorted(json.loads(line)["result.height"] for line in table.splitlines())
 
     written = keep_study.unpack(FOURTH, project := tmp_path / "moved")
     set_date(written["at_ms"] + 86_400_000, tmp_path, monkeypatch)
-    assert "by_version 0" not in keep_study.run(project, 3)[1]
-    warning = capfd.readouterr().err
-    assert (warning.count("from Penstock 0.4.0"), warning.count("reuse=False")) == (1, 1)
-    edit("speeds, options)", "speeds, options, reuse=False)")
+    stored_heights = read_heights()
+    assert stored_heights == sorted([0, 0.25, 1] * 2)
+
     assert len(keep_study.run(project, 3)[1]) == 6
-    edit(", reuse=False", "")
     assert keep_study.run(project, 3)[1] == []
-    # The old results do not return for calls that only 0.4.0 would have taken for the same.
-    edit('{"tags": {"a", "b"}, ', "{")
-    edit("}] *", ', "tags": {"a", "b"}}] *')
-    assert len(keep_study.run(project, 3)[1]) == 6
-    assert "0.4.0" not in capfd.readouterr().err
+    assert read_heights() == stored_heights
+    assert read_heights("--all") == sorted(stored_heights * 2)
 
 
 @pytest.mark.long

@@ -44,7 +44,7 @@ def test_a_kept_study_with_a_record_gives_the_calls_of_its_latest_run(version, t
 
 
 @pytest.mark.long
-def test_a_run_of_the_last_release_outdates_the_record(tmp_path, caplog):
+def test_a_run_of_a_release_without_records_outdates_the_record(tmp_path, caplog):
     def read_speeds():
         caplog.clear()
         return penstock.results(project / "study", function="by_code")["speed"].tolist()

@@ -95,11 +95,11 @@ def test_a_bundle_is_verified_by_its_digest_and_has_a_size_limit(broker, monkeyp
     client = broker.connect()
     sender = program.Program(client._connection, "q", program.BundleSettings())
     bundle = Bundle({"model": Source("/model.py", b"RATE = 2")})
-    reference = reference_in(client._run(sender.store(bundle, True, 86_400)))
+    reference = reference_in(client._run(sender.store(bundle, True)))
     origin = JobOrigin(broker.endpoints)
     assert bundles.fetch_bundle(origin, reference) == bundle
     forged = reference._replace(digest="0" * 32)
-    client._run(sender.code_store.add(forged.digest, bundle.pack(), 0, is_code=True))
+    client._run(sender.code_store.add(forged.digest, bundle.pack(), is_code=True))
     client.create_queue("q")
     header = sender.add_value_ids({}, [forged.digest])
     job = client._run(client._submit_one(JobSpec("q", None, {}, header), b"\x80"))
@@ -109,7 +109,7 @@ def test_a_bundle_is_verified_by_its_digest_and_has_a_size_limit(broker, monkeyp
     origin.close()
     monkeypatch.setattr(program, "BUNDLE_BYTES_MAX", 50)
     with pytest.raises(penstock.TooLarge, match="a bundle may have"):
-        client._run(sender.store(bundle, True, 0))
+        client._run(sender.store(bundle, True))
 
 
 def test_the_version_of_a_pool_survives_a_long_name():

@@ -6,7 +6,6 @@ import subprocess
 import pytest
 from kit.desk import Desk, restartable_daemon
 from kit.waiting import wait_for_log
-from upgrade.old_release import FOURTH, OldRelease
 
 import penstock
 from penstock.capture.code.modules import Source
@@ -165,13 +164,6 @@ def test_a_user_who_may_only_push_is_warned_about_a_pool_that_may_only_pull(desk
     desk.pools.reverse()  # Stop the pool before its broker.
     write(desk, rates="RATE = 7")
     assert len(warnings(desk, "client.call(QUEUE, one)", PENSTOCK_TOKEN=tokens["push"])) == 1
-
-
-@pytest.mark.slow
-def test_a_pool_of_an_older_release_causes_no_warning(desk):
-    write(desk)
-    desk.pool("--tasks=shop.every", program=OldRelease(desk.directory / "old", FOURTH).program)
-    assert warnings(desk) == []
 
 
 @pytest.mark.parametrize(

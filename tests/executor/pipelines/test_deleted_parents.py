@@ -3,7 +3,6 @@
 import pytest
 from kit.desk import Desk, restartable_daemon
 from kit.waiting import LIMIT_S, wait_until
-from upgrade.old_release import unpack_release
 
 import penstock
 from penstock.cli.local.processes import PENSTOCK
@@ -32,13 +31,10 @@ def load(client, queue, result, **options):
     return job
 
 
-@pytest.mark.long_except("today")
-@pytest.mark.parametrize("version", ["today", "0.5.0"])
-def test_a_running_or_waiting_child_cannot_read_a_deleted_parent(desk, tmp_path, version):
+def test_a_running_or_waiting_child_cannot_read_a_deleted_parent(desk):
     client, source = desk.client, f"{desk.queue}-load"
     desk.write("stages.py", TASKS)
-    program = PENSTOCK if version == "today" else unpack_release(tmp_path / "old", version).program
-    desk.pool("--tasks=stages", "--no-mpi", program=program)
+    desk.pool("--tasks=stages", "--no-mpi")
     old = load(client, source, "old")
     running = client.submit(desk.queue, {"gate": "open"}, after=old)
     wait_until(lambda: running.status() == "running", "the job has not started")

@@ -7,7 +7,7 @@ import sys
 import pytest
 from kit.desk import Desk, restartable_daemon
 from kit.waiting import wait_until
-from upgrade.old_release import FOURTH, unpack_release
+from upgrade.old_release import LAST, unpack_release
 
 from penstock.cli.local.private_daemon import PrivateDaemon
 from penstock.cli.local.processes import PENSTOCK, stop
@@ -180,8 +180,8 @@ def test_all_ranks_of_an_mpi_job_get_a_large_argument(lab):
 
 @pytest.mark.long
 @pytest.mark.parametrize("old", ["program", "pool", "broker"])
-def test_values_that_0_4_0_carried_still_reach_and_come_from_it(tmp_path, old):
-    release, daemon = unpack_release(tmp_path / "old", FOURTH), PrivateDaemon()
+def test_large_values_reach_and_come_from_the_last_release(tmp_path, old):
+    release, daemon = unpack_release(tmp_path / "old", LAST), PrivateDaemon()
     daemon.program = release.program if old == "broker" else daemon.program
     with daemon:
         desk = Desk(tmp_path, daemon)
