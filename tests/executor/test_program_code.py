@@ -358,12 +358,15 @@ def test_a_call_with_bytecode_of_another_python_fails_once_and_names_both_versio
         with penstock.Executor(queue=QUEUE, pickled=True) as executor:
             assert executor.submit(abs, -1).result(60) == 1  # without bytecode
             print(executor.submit(lambda: 1).exception(60))
-        with penstock.Executor(queue=QUEUE, bundle=True) as executor:
-            print(executor.submit(lambda: 1).exception(60))
+        for options in ({"bundle": True}, {"bundle": False, "pickled": True}):
+            with penstock.Executor(queue=QUEUE, **options) as executor:
+                print(executor.submit(lambda: 1).exception(60))
     """)
     ours = "{}.{}".format(*sys.version_info)
-    assert done.stdout.count(f"pickled by Python 3.9, and its pool runs Python {ours}") == 2
-    assert desk.client.job(f"{desk.queue}/1").describe().failures == 1
+    assert done.stdout.count(f"pickled by Python 3.9, and its pool runs Python {ours}") == 3
+    # The pool never takes a call that names its Python. Without a bundle, only the body names it.
+    jobs = [job.describe() for job in desk.client.job_array(f"{desk.queue}/1-3")]
+    assert [(job.status, job.failures) for job in jobs] == [("cancelled", 0), ("cancelled", 0), ("dead", 1)]
 
 
 LEFT_ALONE = """
