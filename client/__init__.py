@@ -19,7 +19,6 @@ if _typing.TYPE_CHECKING:
     from .jobs.job import Job as Job
     from .jobs.job_array import JobArray as JobArray
     from .jobs.outcomes import JobOutcome as JobOutcome
-    from .login import contexts as contexts
     from .messages.async_messages import AsyncAckReceipt as AsyncAckReceipt
     from .messages.async_messages import AsyncConsumer as AsyncConsumer
     from .messages.async_messages import AsyncMessage as AsyncMessage
@@ -116,4 +115,4 @@ _MODULES = {
 
 if not _typing.TYPE_CHECKING:
     __all__ = sorted(" ".join(_MODULES.values()).split())
-    __getattr__, __dir__ = _lazy_names(globals(), {**_MODULES, ".login": "contexts"})
+    __getattr__, __dir__ = _lazy_names(globals(), _MODULES)

@@ -784,7 +784,7 @@ class PutValue(NamedTuple):
     """Claim a large value, and add the bytes from `start` up to `end`, which are in the payload or in a file.
 
     `job` is the (queue id, offset, lease) of the attempt that claims the value, or None if the session claims it.
-    `queue` is the queue in whose code table older pools look for the value, or "".
+    `queue` is unused, but stored entries have this field.
     """
 
     id: str
@@ -902,7 +902,7 @@ KINDS: dict[int, type[Any]] = {
     122: DrainPools,
 }
 CODES: dict[type[Any], int] = {kind: code for code, kind in KINDS.items()}
-# The commands whose last field is not stored if it is empty, so that earlier releases can read them.
+# The commands whose last field is not stored if it is empty. Nodes of all releases must store the same bytes.
 WITH_LATE_FIELD = frozenset(
     CODES[kind]
     for kind in (

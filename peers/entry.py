@@ -62,7 +62,7 @@ def encode(entry: Entry) -> bytes:
     """Return the entry in its disk format, which starts with the checksum."""
     command = entry.command
     code = CODES[type(command)]
-    # Some commands have gained a last field. Omit it if it is empty, so that earlier releases can read the entry.
+    # Some commands have gained a last field. The stored format omits it if it is empty.
     if code in WITH_LATE_FIELD and not command[-1]:
         command = command[:-1]
 

@@ -23,6 +23,7 @@ DECLARED_CODE: Final = "penstock.code."
 _REFERENCE: Final = re.compile(
     rf"([^/]{{1,230}})/([^/]{{1,230}})/([0-9a-f]{{12}})/([0-9a-f]{{32}})/((?:[0-9a-f]{{{VERSION_LENGTH}}})?)"
 )
+_POOL_LOCATION: Final = re.compile(r" on \S+:\d+(, code .*)?$")
 _POOL_NAME: Final = re.compile(rf", code ([0-9a-f]{{{VERSION_LENGTH}}})( or bundles)?$")
 
 
@@ -62,6 +63,11 @@ def pool_client_name(name: str, host: str, pid: int, version: str, runs_bundles:
     code = f", code {version}{' or bundles' if runs_bundles else ''}"
     location = f" on {host[:50]}:{pid}"
     return f"pool {name}"[: OWNER_MAX - len(location) - len(code)] + location + code
+
+
+def is_pool_name(client: str) -> bool:
+    """Return whether a client has the name of a pool, of any release."""
+    return client.startswith("pool ") and _POOL_LOCATION.search(client) is not None
 
 
 def is_pool_on(client: str, host: str) -> bool:

@@ -9,13 +9,10 @@ import re
 from typing import Final
 
 from ..common.errors import NotFound
-from .version import LONG_LIFE_PROTOCOL, PROTOCOLS
 
 INCARNATION: Final = "incarnation"  # The key in replies.
 # The argument of any request, and the stored property of a job with parents. It has (name, incarnation) pairs.
 INCARNATIONS: Final = "incarnations"
-INCARNATIONS_REVISION: Final = PROTOCOLS[LONG_LIFE_PROTOCOL].revision
-TASK_CLIENT: Final = "penstock-task"  # The name of the client with which the workers of all releases read parents.
 
 
 def read_creation_ms(incarnation: str) -> int:

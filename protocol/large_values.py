@@ -18,10 +18,8 @@ import msgpack
 from ..common.errors import InvalidArgument, NotFound, TooLarge
 from ..common.units import size_text
 from .headers import VALUES
-from .version import PROTOCOLS, RESULTS_PROTOCOL
 
 LARGE_BYTES: Final = 128 << 10  # A value of at least this size is stored only once if several calls use it.
-VALUES_REVISION: Final = PROTOCOLS[RESULTS_PROTOCOL].revision
 PART_BYTES: Final = 1 << 20  # The largest part of a value in one request, reply or log entry.
 # A pool gets bodies of up to this size inline, and sends results of up to this size inline. That is faster than parts.
 INLINE_BYTES: Final = 4 << 20

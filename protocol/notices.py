@@ -12,7 +12,7 @@ NOTICES: Final = "penstock.notices"
 WATCHES: Final = "watch/"  # The key of a watch continues with the user's id, the destination and a digest of the jobs.
 OUTBOX: Final = "outbox/"  # The key of a notice continues with its id.
 # The key continues with the id of a notice. The row maps each recipient that was tried to its error, or to None if the
-# recipient has the notice. This is a separate row, because the sender of 0.4.0 cannot read a longer notice.
+# recipient has the notice.
 TRIED: Final = "tried/"
 RANGES_MAX: Final = 1_000  # The most ranges of jobs in one watch.
 

@@ -126,7 +126,7 @@ def _collect_options() -> dict[str, Option]:
 OPTIONS = _collect_options()
 BY_USER_NAME = {option.user_name: option for option in OPTIONS.values()}
 RETRY_OPTIONS = tuple(name for name, option in OPTIONS.items() if option.on_messages)
-# The options that releases before 0.4.0 do not know.
+# The options that a stored queue row leaves out if they are unused.
 NEW_OPTIONS = ("max_kept_arguments", "fair_by", "max_leased_per_tenant")
 _WRONG_KIND_HINTS = {
     QUEUE: "a queue keeps a message until it is done",

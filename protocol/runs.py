@@ -19,7 +19,6 @@ ESTIMATED: Final = 3  # No pool measured the jobs, so the broker derived their t
 
 HOST_MAX: Final = 64  # The most characters of a host name.
 RANKS_MAX: Final = 1 << 16  # The most ranks of one job. A record of several jobs has at most WORKERS_MAX ranks.
-RUNS_REVISION: Final = 11  # The first revision of the client protocol that has run records.
 
 type RunFields = tuple[Any, ...]  # The fields of a `Run`, as they arrive in a request or are read from disk.
 _FIRST: Final = itemgetter(0)

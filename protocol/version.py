@@ -31,6 +31,10 @@ PROTOCOLS: Final = {
     7: Protocol("0.7.0", 14, 12),
 }
 PROTOCOL: Final = max(PROTOCOLS)
+OLDEST_PROTOCOL: Final = 7  # A broker accepts no changes until all its nodes support this protocol.
+FRAMES_PROTOCOL: Final = 7  # Sends large entries between nodes in small frames.
+
+# The state machine needs the following protocols to replay the log entries that earlier releases have stored.
 RIGHTS_PROTOCOL: Final = 3  # Adds the `read` right, and makes schedules follow the rights of their owners.
 # Makes interval schedules remember clock changes, and splits long work over several log entries.
 STEPS_PROTOCOL: Final = 3
@@ -42,7 +46,3 @@ RESULTS_PROTOCOL: Final = 5
 # Ties references to the id of their queue, holds the results of parents, thins old log entries, leaves finished
 # messages out of `max_bytes`, and records which options were set.
 LONG_LIFE_PROTOCOL: Final = 6
-# Marks many jobs as running with one command.
-BULK_PROTOCOL: Final = 7
-DRAIN_PROTOCOL: Final = 7  # Stores which pools are drained.
-FRAMES_PROTOCOL: Final = 7  # Sends large entries between nodes in small frames.

@@ -68,7 +68,7 @@ def test_type_checkers_see_the_names_that_are_imported_on_first_use(package) -> 
     source = Path(package.__file__).read_text().replace("_typing.TYPE_CHECKING", "True")
     eager = {"__name__": package.__name__, "__package__": package.__name__}
     exec(source, eager)
-    public = {name: value for name, value in eager.items() if name[0] != "_" and name not in ("VERSION", "contexts")}
+    public = {name: value for name, value in eager.items() if name[0] != "_" and name != "VERSION"}
     assert public == {name: getattr(package, name) for name in package.__all__ if name != "__version__"}
 
 

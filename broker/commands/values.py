@@ -12,8 +12,6 @@ from ..state.sessions import Body
 from ..state.state import State
 from ..state.values import Value
 
-QUEUES_MAX = 100  # The most queues in whose code tables one value appears.
-
 
 def put(state: State, entry: Entry, command: cmd.PutValue) -> Body:
     """Claim a value, and add the part in the payload if there is one. The reply says how many bytes are stored."""
@@ -33,9 +31,6 @@ def put(state: State, entry: Entry, command: cmd.PutValue) -> Body:
         value = value._replace(
             sessions=(*[session_id for session_id in value.sessions if session_id in state.sessions], entry.session)
         )
-    # Older pools look for the value in a table that belongs to their queue, so remember the latest queues.
-    if command.queue and command.queue not in value.queues:
-        value = value._replace(queues=(*value.queues, command.queue)[-QUEUES_MAX:])
     # Add the part unless it is already stored. Without a payload, its bytes are in a file.
     is_next_part = command.start == value.stored < command.end
     if is_next_part:

@@ -52,6 +52,7 @@ from .gathering import Gathering
 from .leasing import Leasing, Source, bounds_of
 from .limit_checks import check_waiting
 from .other_versions import OtherVersions
+from .pool_releases import PoolReleases
 from .pool_reports import PoolReports
 from .refusals import Refusals
 from .turn_context import REPLY_BYTES_MAX, Delivery, TurnContext
@@ -103,10 +104,11 @@ class BlockingRequests:
         # The sources of each session's latest pull. They show which jobs a pool takes while it is too busy to pull.
         self._latest_sources: dict[int, tuple[Source, ...]] = {}
         self.pools = PoolReports()
+        self.releases = PoolReleases()
         refusals = Refusals()
         self.bad_hosts = BadHosts(context, self.pools, self._latest_sources, refusals)
         self.other_versions = OtherVersions(context, refusals, self.bad_hosts)
-        self._leasing = Leasing(context, paused, self.bad_hosts, self.other_versions)
+        self._leasing = Leasing(context, paused, self.bad_hosts, self.other_versions, self.releases.awaited)
 
     # -- pulls --------------------------------------------------------------------------------------------------------
 
@@ -114,6 +116,7 @@ class BlockingRequests:
         """Handle a pull: deliver messages at once if there are any, or else let the request wait for them."""
         state = self.context.state
         leasing = self._leasing
+        self.releases.check_pull(session)
         sources = leasing.parse_sources(args, session.user)
         state.work += SOURCE_WORK * (len(sources) - 1)
         self._latest_sources[session.id] = sources
@@ -595,6 +598,7 @@ class BlockingRequests:
         self._latest_sources.clear()
         self.bad_hosts.scores.clear()
         self.other_versions.clear()
+        self.releases.clear()
         return [(waiter.route, waiter.sequence) for waiter in self.waiting.drain()]
 
     def _end(self, waiter: Waiter) -> None:

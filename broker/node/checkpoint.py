@@ -180,7 +180,7 @@ def _pack_meta(state: State) -> bytes:
             "stamp_ms": state.stamp_ms,
             "clock_offset_ms": state.clock.offset_ms,
             "next_queue_id": state.next_queue_id,
-            # An empty `cause` is left out, so that earlier releases can read the item.
+            # The stored format omits an empty `cause`.
             "parent_ends": [end if end.cause else end[:-1] for end in state.parent_ends],
             "last_event": state.last_event,
             "schedules": state.schedules.pack(),

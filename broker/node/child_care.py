@@ -15,7 +15,6 @@ from ...protocol.access import DEAD_SUFFIX
 from ...protocol.headers import FROM_PARENTS
 from ...protocol.limits import CANCEL_MAX
 from ...protocol.values import ParentValue
-from ...protocol.version import LONG_LIFE_PROTOCOL
 from ..commands.cancel import waiting_ranges
 from ..queues.message_ranges import Extent, parents_in
 from ..queues.queue import Queue
@@ -30,9 +29,7 @@ WORK_MAX: Final = 2_000  # A turn takes no further batch of orphans after this m
 
 def has_work(state: State) -> bool:
     children = state.children
-    return bool(
-        not children.is_complete or children.released or (children.orphans and state.protocol >= LONG_LIFE_PROTOCOL)
-    )
+    return bool(not children.is_complete or children.released or children.orphans)
 
 
 def due_commands(context: TurnContext) -> Iterator[cmd.Command]:
@@ -48,7 +45,7 @@ def due_commands(context: TurnContext) -> Iterator[cmd.Command]:
 
     work_max = state.work + WORK_MAX
     # Handle orphans until the work budget is used up. Pending notices to dependent jobs (`parent_ends`) go first.
-    while children.orphans and state.protocol >= LONG_LIFE_PROTOCOL and state.work < work_max and not state.parent_ends:
+    while children.orphans and state.work < work_max and not state.parent_ends:
         (queue_id, first), _ = children.orphans.popitem()
         # Charge a fixed amount for each batch, so that a turn handles at most COMMANDS_MAX batches.
         state.work += WORK_MAX // COMMANDS_MAX

@@ -23,7 +23,7 @@ from ...peers.raft.core import Raft
 from ...protocol import wire
 from ...protocol.access import ANYONE, TOKEN, Rule
 from ...protocol.operations import OPERATIONS
-from ...protocol.version import PROTOCOLS
+from ...protocol.version import PROTOCOLS, VERSION
 from ..state.access import NODE_CALLER, NODE_USER, AccessTable, Caller, Key
 from ..state.sessions import WINDOW, Session
 from ..state.state import State
@@ -273,7 +273,7 @@ class ClientConnections:
         return {
             "session": None if session is None else session.token, "last": 0 if session is None else session.last,
             "node": self.node_info["node"], "cluster": self.node_info["cluster"], "primary": self.node_info["primary"],
-            "revision": self.revision, **self.describe_nodes(), **self._describe_term(session),
+            "release": VERSION, "revision": self.revision, **self.describe_nodes(), **self._describe_term(session),
             "limits": {
                 "max_message": limits.max_message, "max_batch": limits.max_batch, "window": WINDOW,
                 "session_timeout_ms": limits.session_timeout_ms, "parked": limits.parked,

@@ -6,7 +6,6 @@ from collections.abc import Sequence
 from ...common.errors import PenstockError
 from ...peers import commands as cmd
 from ...protocol.queue_options import OPTIONS, TABLE, is_same, option_text
-from ...protocol.version import LONG_LIFE_PROTOCOL
 from ..queues.queue import Queue
 from .limit_checks import CREATION_CHECKS
 from .turn_context import TurnContext
@@ -28,8 +27,8 @@ class DeclaredQueues:
         If the broker is not ready for this yet, `term` stays unchanged, so that the caller tries again.
         """
         state = context.state
-        # Some options need a recent protocol, or users. A new broker has both after a moment.
-        if self._commands and (state.protocol < LONG_LIFE_PROTOCOL or (self._needs_users and not state.access.realm)):
+        # Some options need users, which a new broker has after a moment.
+        if self._commands and self._needs_users and not state.access.realm:
             return
 
         self.term = context.raft.term

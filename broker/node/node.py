@@ -32,7 +32,7 @@ from ...peers.raft.messages import AppendEntries, RaftMessage
 from ...protocol import wire
 from ...protocol.access import NODE
 from ...protocol.users.audit import FIRST_USER, Act
-from ...protocol.version import PROTOCOL
+from ...protocol.version import OLDEST_PROTOCOL, PROTOCOL
 from ..commands.state_machine import StateMachine
 from ..requests import membership
 from ..requests.cron import Calendar
@@ -41,6 +41,7 @@ from ..requests.schedule_runner import ScheduleRunner
 from ..state.access import AccessTable
 from ..state.events import EventBuffer
 from ..state.job_figures import JobFigures
+from ..state.schedules import NEVER_MS
 from . import checkpoint, child_care
 from .about_node import AboutNode
 from .applier import Applier
@@ -58,6 +59,7 @@ from .request_handler import RequestHandler
 from .slow_commits import SlowCommits
 from .thinning import Thinning
 from .turn_context import REPLY_BYTES_MAX, Counters, Disk, Limits, Surroundings, TurnContext
+from .upgrades import choose_protocol
 
 WAIT_MAX_MS = 60_000
 # If the wall clock has moved by more than this relative to the log's timestamps, the primary records the new offset
@@ -371,7 +373,7 @@ class Node:
         if may_propose and self.first_user is not None:
             # Create the admin user before handling requests, so that no request is served without authentication.
             self._add_first_user(self.first_user)
-        if may_propose and self.declared.term != self._primary_term:
+        if may_propose and self.declared.term != self._primary_term and context.state.protocol >= OLDEST_PROTOCOL:
             # Once per term, create the queues that the configuration declares.
             self.declared.create_missing(context)
 
@@ -406,7 +408,7 @@ class Node:
 
     def _upgrade_protocol(self) -> None:
         """Switch to a newer protocol version if all nodes support it."""
-        protocol = self.raft.common_protocol(PROTOCOL)
+        protocol = choose_protocol(self.raft, self.context.state)
         if protocol > self.context.state.protocol:
             self._propose(cmd.SetProtocol(protocol))
 
@@ -462,6 +464,9 @@ class Node:
         # Give a vote to a non-voting member that has caught up.
         if self.raft.peers and (promotion := self._plan_promotion(now_ms)) is not None:
             context.propose(0, 0, promotion)
+        # Clients cannot extend their leases while the broker waits for an upgrade, so nothing may expire.
+        if context.state.protocol < OLDEST_PROTOCOL:
+            return
 
         commands = self.housekeeping.due_commands(
             context.now_ms, context.limits.session_timeout_ms, context.disk.spare_bytes
@@ -604,7 +609,7 @@ class Node:
             return 0  # More waiting requests can be served.
 
         # Otherwise sleep until the earliest deadline. `due_ms` is in the log's time, so it has to be converted.
-        due_ms = self.housekeeping.next_due_ms()
+        due_ms = self.housekeeping.next_due_ms() if self.context.state.protocol >= OLDEST_PROTOCOL else NEVER_MS
         if (deadline_ms := self.blocking.waiting.next_deadline_ms()) is not None and deadline_ms < due_ms:
             due_ms = deadline_ms
         return max(0, min(raft.next_ms() - now_ms, due_ms - self._log_time.ahead_ms - now_ms, max_wait_ms))

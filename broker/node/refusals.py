@@ -29,11 +29,6 @@ class PoolVersion:
     def code(self) -> str:
         return str(self.report["code"])
 
-    @property
-    def has_outlines(self) -> bool:
-        """Whether the pool describes its tasks, which pools before 0.10.0 do not."""
-        return "parameters" in self.report
-
     def find_outline(self, queue: str, task: str | None) -> str:
         """Return the outline of the task with which this pool would run a job that names `task`."""
         if self._outlines is None:

@@ -18,7 +18,6 @@ from typing import Final
 from ...common.errors import PenstockError
 from ...peers import commands as cmd
 from ...protocol.queue_options import QUEUE
-from ...protocol.version import LONG_LIFE_PROTOCOL
 from ...protocol.wire import unpack_payload
 from ..commands.measure import shares_of, weights_of
 from ..commands.move import find_oldest_ready
@@ -79,7 +78,7 @@ class SizeScan:
     def measure_other_queues(self, now_ms: int, has_room: bool) -> Iterator[cmd.Measure]:
         """Continue the search for messages that stay behind, and yield at most one command."""
         self.due_ms = now_ms + STEP_MS
-        if has_room and self._state.protocol >= LONG_LIFE_PROTOCOL:
+        if has_room:
             # Each call takes one step, which ends with a command or after RANGES_MAX ranges.
             for count, command in enumerate(self._search):
                 if command is not None:

@@ -249,7 +249,7 @@ class Reader:
                     raise StartError(
                         f"the file of the large value {id} is missing", "export a backup, or prune the study first"
                     ) from None
-                optional_fields = _non_empty(code=value.is_code, queues=list(value.queues))
+                optional_fields = _non_empty(code=value.is_code)
                 yield {"part": id, "size": value.size, "start": start, **optional_fields, "body": part}
 
     def _user_name(self, user_id: int) -> str | None:

@@ -35,7 +35,7 @@ def job_record_of(fields: Any) -> JobRecord:
 
 
 def _pack_record(record: JobRecord) -> bytes:
-    """Pack a record. Later fields are omitted if they are unused, so that earlier releases can read the row."""
+    """Pack a record. The stored format omits the later fields if they are unused."""
     if record.saved is not None and not record.saved.stamp_ms:
         record = record._replace(saved=record.saved[:-1])  # type: ignore[arg-type]
     if record.runs:

@@ -49,7 +49,7 @@ class JobFilter(NamedTuple):
 
     `tasks` lists the accepted tasks, where a None item stands for jobs without a task. `room` gives the resources that
     a job must fit into. A field that is None does not filter. `takes_large` is false for a consumer that cannot
-    read a body without an inline form, such as a pool of 0.4.0.
+    read a body without an inline form.
     """
 
     tasks: frozenset[str | None] | None = None

@@ -87,7 +87,7 @@ def _step_of(raw: bytes) -> Step:
 
 
 def _pack_step(step: Step) -> bytes:
-    """Pack a step. The last two fields are omitted if they are unused, so that earlier releases can read the row."""
+    """Pack a step. The stored format omits the last two fields if they are unused."""
     packed: bytes = msgpack.packb(
         [outcome if outcome.runs else outcome[:-1] if outcome.message else outcome[:-2] for outcome in step.values()]
     )
@@ -294,7 +294,7 @@ class Outcomes:
             self.floor,
             [(entry_index, list(forgotten)) for entry_index, forgotten in sorted(self.forgotten.items())],
             self.counts.pack(),
-            # Releases up to 0.2.0 ignore this extra field, so they can still read the row.
+            # The stored format omits this field if it is empty.
             *([self.acked.pack()] if self.acked else []),
         ]
 

@@ -99,7 +99,7 @@ def row_of(queue: Queue, leases: list[Lease]) -> tuple[Any, ...]:
         leases_by_group.setdefault(lease.group.name, []).append(lease)
 
     options = options_of(queue.options, queue.kind)
-    for name in NEW_OPTIONS:  # Omit them if they are unused, so that earlier releases can read the row.
+    for name in NEW_OPTIONS:  # The stored format omits them if they are unused.
         if name in options and options[name] == OPTIONS[name].default:
             del options[name]
 
@@ -113,7 +113,7 @@ def row_of(queue: Queue, leases: list[Lease]) -> tuple[Any, ...]:
         queue.incarnation, tuple(queue.outcomes.retained),
     )  # fmt: skip
 
-    # Omit unused trailing fields, so that earlier releases can read the row.
+    # The stored format omits unused trailing fields.
     end = len(row)
     while row._fields[end - 1] in row._field_defaults and not row[end - 1]:
         end -= 1

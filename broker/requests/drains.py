@@ -9,17 +9,15 @@ from typing import Final
 from ...common.errors import InvalidArgument, LimitReached, NotFound, shown
 from ...common.text.endpoints import is_same_host
 from ...peers import commands as cmd
-from ...protocol.version import DRAIN_PROTOCOL
 from ..state.pool_history import Drain
 from ..state.state import State
-from .proposals import NO_PAYLOAD, Args, Bounds, Proposal, check_protocol
+from .proposals import NO_PAYLOAD, Args, Bounds, Proposal
 
 DRAINS_MAX: Final = 5_000  # Every checkpoint has all drains.
 
 
 def find_drains(state: State, op: str, args: Args) -> list[Drain]:
     """Return the drains that a request adds or removes. Raises NotFound or InvalidArgument."""
-    check_protocol(state, "drains pools", DRAIN_PROTOCOL)
     target = args["pool"]
     pools = state.pools
     # Charge the scans to the main loop's work budget, at one unit for every four periods or drains.

@@ -12,7 +12,6 @@ from ...peers import commands as cmd
 from ...protocol.queue_options import QUEUE
 from ..commands.publish import holder_of
 from ..state.state import State
-from .proposals import check_protocol
 
 LONG_AGO_MS: Final = 1  # An expiry time in the distant past, which makes a deduplication id free at once.
 
@@ -33,7 +32,6 @@ def build_free_command(state: State, name: str, ids: Iterable[str]) -> cmd.Resto
     if not freed:
         return None
 
-    check_protocol(state, "can free the ids of jobs that have ended")
     # Apart from the freed ids, the command restores nothing: its range of offsets and its other lists are empty.
     next_offset = queue.next
     return cmd.Restore(name, next_offset, next_offset, (), (), (), (), freed, (), total=0, plain=True)

@@ -17,7 +17,6 @@ from ...protocol.limits import DIGESTS_MAX, PARENTS_MAX
 from ...protocol.message_options import TASK_PROPERTIES
 from ...protocol.operations import INCARNATIONS_KIND, OPERATIONS
 from ...protocol.reuse import SAVED_VALUES
-from ...protocol.version import LONG_LIFE_PROTOCOL, RESULTS_PROTOCOL, TASKS_PROTOCOL
 from ...protocol.wire import Headers, pack_payload
 from ..commands.publish import STORED_PROPERTIES
 from ..state.job_status import job_queue
@@ -33,7 +32,6 @@ from .proposals import (
     Proposal,
     batch_args,
     check_payload,
-    check_protocol,
     check_task_options,
     keys_and_kinds,
     unpack_within_limits,
@@ -47,18 +45,13 @@ def _propose_restore(args: Args, payload: bytes | None, bounds: Bounds) -> Propo
     """Check the arguments of an import request, and build the `Restore` command that stores its messages and jobs.
 
     The payload holds the messages, then the results and errors of the finished jobs (`ended`), then saved values.
-    Raises InvalidArgument or TooLarge. `check_protocol` refuses what some node of the cluster is too old to store.
+    Raises InvalidArgument or TooLarge.
     """
-    check_protocol(bounds.state, "can restore jobs")
     # Each row of `messages` is a batch, and starts with its first offset and its count.
     message_count = sum([row[1] for row in args["messages"]])
     ended = [cmd.EndedJobs(*row) for row in args["ended"]]
-    details = _check_details(args, bounds.state)
+    details = _check_details(args)
     _check_ended_jobs(ended, dict(args["kept"]))
-    # The fourth field from the end of a job record is None, or says where the job was retried, as (queue, distance).
-    # That queue is None if the job was run again without being dead, which needs a newer protocol.
-    if any(retry is not None and retry[0] is None for *_, retry, _, _, _ in args["records"]):
-        check_protocol(bounds.state, "can restore finished jobs that were run again", TASKS_PROTOCOL)
 
     # Unpack the payload, and check its size and its headers.
     total = message_count + sum([jobs.bodies for jobs in ended]) + len(args["saved"])
@@ -142,8 +135,6 @@ def _build_stored_messages(
         checked_properties = None
         if properties:
             checked_properties = properties_of(batch_args(args["queue"], count, properties), count, is_stored=True)
-        if "tenant" in properties:
-            check_protocol(state, "has tenants", TASKS_PROTOCOL)
         parent_count += len((checked_properties or {}).get("after", ()))
 
         # `position` is the index of the batch's first message in the payload.
@@ -157,14 +148,13 @@ def _build_stored_messages(
 
 
 def _propose_restore_answers(args: Args, payload: bytes | None, bounds: Bounds) -> Proposal:
-    check_protocol(bounds.state, "can restore jobs")
     raw, answers, _ = check_payload(payload, len(args["answers"]), bounds)
     for answer in answers:
         check_answer(answer)
     return Proposal(cmd.RestoreAnswers(args["answers"]), raw)
 
 
-def _check_details(args: Args, state: State) -> tuple[Any, ...]:
+def _check_details(args: Args) -> tuple[Any, ...]:
     """Check and return the field `details` of a `Restore` command, which is empty if the request has no details.
 
     The details are the arguments in DETAILS: where and when jobs ran (`runs`), their earlier `attempts`, the properties
@@ -174,12 +164,10 @@ def _check_details(args: Args, state: State) -> tuple[Any, ...]:
     """
     runs, attempts, kept_properties, acked = details = tuple([args.get(name, ()) for name in DETAILS])
     if INCARNATION in args:
-        check_protocol(state, "can restore references to queues", LONG_LIFE_PROTOCOL)
         details += (args[INCARNATION],)
     if not any(details):
         return ()
 
-    check_protocol(state, "can restore the arguments and records of finished jobs", RESULTS_PROTOCOL)
     # Each run starts with its first offset and its count.
     if any(run[0] + run[1] > next_run[0] for run, next_run in pairwise(runs)):
         raise InvalidArgument("runs overlap, or are not sorted", "give at most one run for each job, in order")
@@ -234,7 +222,6 @@ def _propose_restore_other(args: Args, payload: bytes | None, bounds: Bounds) ->
     The request must have exactly one of the four. Raises InvalidArgument.
     """
     state = bounds.state
-    check_protocol(state, "can restore notices, tasks and pools", RESULTS_PROTOCOL)
     parts = [name for name in ("tasks", "watch", "notice", "pool") if args.get(name)]
     # There must be exactly one part, and a queue must be given if and only if that part belongs to a queue.
     if len(parts) != 1 or ("queue" in args) != (parts[0] in ("tasks", "watch")):

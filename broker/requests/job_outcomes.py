@@ -82,16 +82,16 @@ def job_result(
 
 
 def pack_single_body(payloads: PayloadReader, entry_index: int, body: bytes, args: Args) -> bytes:
-    """Return a payload with one result or saved value. Raises TooLarge if an older client cannot get it inline.
+    """Return a payload with one result or saved value. Raises TooLarge if it must be inline and does not fit.
 
     A body may refer to large values that are stored separately. *Inline* means with those values filled in.
     """
-    # An older client sends no `inline_max`, and needs the whole value within one message.
+    # A client that sends no `inline_max` needs the whole value within one message.
     inline_max = args.get("inline_max")
     if inline_max is None and (size := inline_size(body)) > max(payloads.max_message, len(body)):
         raise TooLarge(
             f"the value has {size} bytes, and a message may have {payloads.max_message}",
-            "read it with Penstock 0.5.0 or later",
+            "give inline_max, and read the parts of the value with value_read",
         )
     return payloads.inline_values(pack_payload([body]), [entry_index], inline_max)
 

@@ -30,13 +30,12 @@ from ...protocol.large_values import (
     refs_in,
     size_of,
 )
-from ...protocol.version import RESULTS_PROTOCOL
 from ...protocol.wire import Headers, pack_payload, unpack_payload
 from ..state.access import Caller
 from ..state.job_status import job_queue
 from ..state.state import State
 from .permissions import check_owner
-from .proposals import NO_PAYLOAD, Args, Bounds, Proposal, check_payload, check_protocol
+from .proposals import NO_PAYLOAD, Args, Bounds, Proposal, check_payload
 
 # The operations whose payloads have bodies, results or saved values.
 OPS_WITH_VALUES: Final = frozenset(
@@ -56,7 +55,6 @@ def put(args: Args, payload: bytes | None, bounds: Bounds, room_bytes: int, has_
     id = args["id"]
     size = args["size"]
     start = args["start"]
-    check_protocol(state, "stores large values", RESULTS_PROTOCOL)
     check_id(id)
 
     existing = state.values.get(id)
@@ -74,13 +72,7 @@ def put(args: Args, payload: bytes | None, bounds: Bounds, room_bytes: int, has_
             "delete results with `penstock job forget`, free some of its disk, or give a larger [storage] map_size",
         )
 
-    # Collect the last three fields of `PutValue`: the queue in whose code table older pools look for the value, whether
-    # the value is code, and the claim of the job that writes it.
-    last_fields = (
-        args["queue"] if args["shared"] or args["code"] else "",
-        args["code"],
-        _check_job_claim(state, args),
-    )
+    last_fields = "", args["code"], _check_job_claim(state, args)  # The last three fields of `PutValue`.
     if payload is None or is_file:  # No bytes are stored. A value in a file is complete already.
         return Proposal(cmd.PutValue(id, size, 0, size if is_file else 0, *last_fields), NO_PAYLOAD)
 
@@ -236,7 +228,7 @@ def _value_bytes(stub_bodies: Sequence[bytes]) -> int:
 
 
 def _mark_large_kinds(kinds: JobKinds, job_bodies: Sequence[bytes], bounds: Bounds) -> JobKinds:
-    """Mark the kinds (task and resource needs) of jobs that are too large to inline, so that older pools skip them.
+    """Mark the kinds (task and resource needs) of jobs that are too large to inline, for pulls that must skip them.
 
     `kinds` and the result are either one kind for all jobs, or a tuple with one kind per job. `()` means unknown.
     """

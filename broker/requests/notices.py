@@ -16,13 +16,12 @@ from ...common.errors import LimitReached, NotFound, TooLarge
 from ...peers import commands as cmd
 from ...protocol.access import SEE
 from ...protocol.notices import NOTICES, OUTBOX, RANGES_MAX, TRIED, WATCHES, check_destination
-from ...protocol.version import TASKS_PROTOCOL
 from ...protocol.wire import pack_payload
 from ..state.access import Caller
 from ..state.job_status import job_queue
 from ..state.state import State
 from .permissions import only_visible_user
-from .proposals import NO_PAYLOAD, Args, Proposal, check_protocol
+from .proposals import NO_PAYLOAD, Args, Proposal
 
 USER_WATCHES_MAX: Final = 1_000
 ROWS_MAX: Final = 20_000  # The most watches and unsent notices of all users together.
@@ -32,7 +31,6 @@ LATE_MS: Final = 600_000  # A notice that is still unsent after this time has a 
 
 def watch(state: State, args: Args, user: int, destinations: Collection[str]) -> Proposal:
     """Build the command that adds or removes a watch. Without `jobs`, the watch is for the dead jobs of the queue."""
-    check_protocol(state, "sends notices", TASKS_PROTOCOL)
     queue = job_queue(state, args["queue"])
     jobs = args.get("jobs")
     destination = args["to"]

@@ -263,7 +263,7 @@ READS: Mapping[str, Read] = {
     "job_arrays": study_reads.job_arrays, "pool_history": study_reads.pool_history,
     "job_info": job_reads.job_info, "job_saved": job_reads.read_saved_value, "whoami": access_reads.whoami,
     "users": access_reads.list_users, "roles": access_reads.list_roles, "keys": access_reads.list_keys,
-    "rows_get": table_reads.get_rows, "rows_scan": value_reads.scan_rows, "answered": table_reads.get_stored_answer,
+    "rows_get": table_reads.get_rows, "rows_scan": table_reads.scan_rows, "answered": table_reads.get_stored_answer,
     "audit": access_reads.audit, "value_read": value_reads.read_value,
 }  # fmt: skip
 WAITING_READS: Mapping[str, WaitingRead] = {

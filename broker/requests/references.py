@@ -3,7 +3,7 @@
 A queue's *incarnation* is a string that tells it from earlier queues with the same name.
 """
 
-from typing import Any, Final
+from typing import Final
 
 from ...peers import commands as cmd
 from ...protocol.access import SEE
@@ -11,14 +11,12 @@ from ...protocol.incarnations import INCARNATION, INCARNATIONS, make_deleted_err
 from ...protocol.operations import INCARNATIONS_KIND
 from ...protocol.queue_options import QUEUE, TOPIC
 from ...protocol.wire import Request
-from ..queues.message_ranges import parents_in
 from ..state.access import Caller
 from ..state.sessions import Answer
 from ..state.state import State
 from .proposals import Args
 
 NO_FIELDS: Final[Args] = {}
-PARENT_READS: Final = ("job_result", "job_ranges")  # A worker starts to read its parents with one of these requests.
 
 
 def take_incarnations(state: State, request: Request, caller: Caller | None) -> Args:
@@ -62,28 +60,3 @@ def mark_deleted(state: State, command: cmd.Command, answer: Answer, first_ms: i
     else:
         return answer
     return Answer(answer.status, answer.body | {"deleted": deleted_names[0]}) if deleted_names else answer
-
-
-def check_read_of_task(state: State, args: dict[str, Any]) -> None:
-    """Raise NotFound if a running job had a parent with one of these ids in a queue that was deleted.
-
-    A worker before 0.6.0 reads parents by their ids alone, and does not say for which job it reads them.
-    """
-    queue = state.queues.get(args["queue"])
-    first = args["offset"]
-    if queue is None or not state.children.may_have_orphans(queue):
-        return
-
-    end = first + args.get("count", 1)
-    # Check the parents of every leased job, since any of them may be the reader.
-    for lease in state.leases.values():
-        lease_queue = state.queues.of(lease)
-        if lease_queue.has_properties:
-            for span in lease.spans:
-                for extent, _, _ in lease_queue.extents.between(span.first, span.end):
-                    state.work += 1
-                    # If a parent range in this queue overlaps the requested jobs, the queue must be the one that the
-                    # job has named.
-                    for (name, incarnation), ranges in parents_in(extent.properties).items():
-                        if name == queue.name and any(start < end and first < stop for start, stop in ranges):
-                            check_incarnation(state, "", name, incarnation)

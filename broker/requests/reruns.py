@@ -10,7 +10,6 @@ from ...peers import commands as cmd
 from ...protocol.headers import AFTER, NEEDS, TIME_LIMIT, client_header
 from ...protocol.job_needs import Needs
 from ...protocol.job_status import PARENT_FAILED, JobStatus
-from ...protocol.version import TASKS_PROTOCOL
 from ...protocol.wire import pack_payload
 from ..commands.rerun import check_rerun
 from ..queues.message_ranges import Outcome, select_lasting_properties
@@ -23,7 +22,7 @@ from .job_details import locate_message
 from .kept_messages import Message, add_scheduled, read_kept_messages, read_messages
 from .latest_parents import find_retried, list_latest_parents
 from .payload_reader import PayloadReader
-from .proposals import Args, Bounds, Proposal, append, check_protocol
+from .proposals import Args, Bounds, Proposal, append
 from .scheduled_jobs import ScheduledJobs, is_scheduled
 
 RERUN_BYTES: Final = 4 << 20  # A command takes no further job once its bodies have this many bytes.
@@ -44,7 +43,6 @@ def rerun(args: Args, bounds: Bounds, payloads: PayloadReader) -> Proposal:
     Raises InvalidArgument or NotFound if the first job cannot run again.
     """
     state = bounds.state
-    check_protocol(state, "can run finished jobs again", TASKS_PROTOCOL)
     queue = job_queue(state, args["queue"])
     first = args["offset"]
 

@@ -165,7 +165,7 @@ def _state_of(outcome: Outcome | None, since_ms: int) -> Stored:
         return Stored.GONE
     if outcome.status != JobStatus.DONE:
         return Stored.FAILED
-    # Plain consumers and older pools do not compare fingerprints.
+    # Plain consumers do not compare fingerprints.
     if code_of_owner(outcome.owner)[0] is None and outcome.owner != TESTING_WORKER:
         return Stored.OTHER_CODE
     return Stored.DONE if outcome.stamp_ms >= since_ms else Stored.OLD

@@ -1,19 +1,17 @@
-"""Reads large values: through a job that names them, or as rows of a code table for pools before 0.5.0."""
+"""Reads large values through a job that names them."""
 
 from collections.abc import Iterator
-from itertools import islice
 
-from msgpack import packb, unpackb
+from msgpack import unpackb
 
 from ...common.errors import NotFound
-from ...protocol.access import PULL, PUSH, READ, TABLE_SUFFIX
+from ...protocol.access import PULL, PUSH, READ
 from ...protocol.large_values import PART_BYTES, ids_in, read_header_ids
 from ...protocol.wire import pack_payload
 from ..queues.queue import Queue
 from ..state.access import Caller
 from ..state.job_status import job_queue
 from ..state.state import State
-from . import table_reads
 from .job_details import locate_message
 from .kept_messages import Message, read_kept_messages, read_messages
 from .payload_reader import PayloadReader, ReadResult
@@ -69,28 +67,3 @@ def _iter_holders(
 
 def _value_ids_in(message: Message | None) -> list[str]:
     return [*ids_in(message.body), *read_header_ids(unpackb(message.headers, strict_map_key=False))] if message else []
-
-
-def scan_rows(state: State, args: Args, now_ms: int, payload: PayloadReader, caller: Caller | None) -> ReadResult:
-    """Scan a table. An older pool that asks a code table for `USER/PROGRAM/DIGEST/` gets the parts of that value.
-
-    Such code is now stored as the large value `USER/DIGEST`, so its parts are presented as if they were rows.
-    """
-    table = args["table"]
-    prefix = args["prefix"]
-    names = args["prefix"].split("/")
-    # Translate such a prefix to the id of the value. Any other request, or an unknown value, is a normal scan.
-    id = f"{names[0]}/{names[2]}" if table.endswith(TABLE_SUFFIX) and len(names) == 4 and not names[3] else ""
-    value = state.values.get(id) if id else None
-    if value is None or value.stored < value.size or table.removesuffix(TABLE_SUFFIX) not in value.queues:
-        return table_reads.scan_rows(state, args, now_ms, payload, caller)
-
-    # Each row's key ends with the position of its part. Return at most two parts, after the key `after`.
-    last_start = args["after"].removeprefix(prefix)
-    start = int(last_start) + PART_BYTES if last_start.isascii() and last_start.isdecimal() else 0
-    starts = [*islice(range(start, value.size, PART_BYTES), min(2, args["limit"]))]
-    # An item is [key, version, created, expires_ms]. The last three are placeholders.
-    items = [[f"{prefix}{part_start:016d}", 1, 1, None] for part_start in starts]
-    body = {"items": items, "more": bool(starts) and starts[-1] + PART_BYTES < value.size, "at": state.applied}
-    parts = [] if args["keys_only"] else [packb(payload.value(id, part_start, PART_BYTES)[1]) for part_start in starts]
-    return ReadResult(body, None if args["keys_only"] else pack_payload(parts))

@@ -164,9 +164,3 @@ class Children:
             for start, stop in family.index.overlapping(first, end):
                 parents.include(max(first, start), min(end, stop))
         return parents
-
-    def may_have_orphans(self, queue: Queue) -> bool:
-        """Return whether unfinished jobs may have parents in a deleted queue that had the name of this queue."""
-        return not self.is_complete or any(
-            incarnation != queue.incarnation for incarnation in self._families.get(queue.name, ())
-        )

@@ -108,7 +108,7 @@ class Schedule:
     def pack(self) -> list[Any]:
         """Return all fields, for a checkpoint or a digest."""
         optional_fields = [self.user, self.past_due_ms, self.former]
-        # Omit unused trailing fields, so that earlier releases can read the row.
+        # The stored format omits unused trailing fields.
         while optional_fields and not optional_fields[-1]:
             optional_fields.pop()
         return [

@@ -28,7 +28,7 @@ class Value(NamedTuple):
     is_code: bool = False  # A finished job keeps its code whatever the size, unlike its arguments.
     sessions: tuple[int, ...] = ()  # The sessions that claim the value. Some may have ended.
     job: tuple[int, int, int] | None = None  # The (queue id, offset, lease) of the attempt that claims the value.
-    queues: tuple[str, ...] = ()  # The queues in whose code tables older pools look for the value.
+    queues: tuple[str, ...] = ()  # Unused, but stored rows have this field.
 
 
 class Held(NamedTuple):

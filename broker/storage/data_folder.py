@@ -122,7 +122,7 @@ class FolderLock:
     """An exclusive lock on a data directory, held until `close` is called or the process exits.
 
     The lock is on the directory itself, because a lock file could be deleted and recreated. `daemon.lock` is locked as
-    well, because brokers up to version 0.1.0 lock only that file.
+    well, because NFS cannot lock a directory.
     """
 
     def __init__(self, directory: Path) -> None:

@@ -71,9 +71,11 @@ def _summarize_status(client: Client, broker_status: Mapping[str, Any]) -> dict[
 
 def _describe_pools(client: Client) -> str:
     """Return a one-line summary of the broker's pools, or the reason why it is unknown."""
+    if client._connection.session.is_node_old:
+        return "unknown until the broker is upgraded"
     try:
         pools = client.pools()
-    except (PermissionDenied, InvalidArgument) as error:  # An old broker does not know the request.
+    except PermissionDenied as error:
         return f"unknown: {error.message}"
     if not pools:
         return "none; start one with `penstock pool start --tasks MODULE`"

@@ -338,26 +338,16 @@ class Importer:
     def _add_part(self, record: Record) -> None:
         """Store a part of a large value. This session claims the value until the import's jobs hold it.
 
-        A claim keeps the broker from deleting the value. A value that several queues share has their names in `queues`.
+        A claim keeps the broker from deleting the value.
         """
-        queues = record.get("queues") or [ANY_QUEUE]
         part = body_of(record)
         chunk_size = self._client.max_message // 2
-        args = {
-            "id": record["part"],
-            "size": record["size"],
-            "code": record.get("code", False),
-            "shared": "queues" in record,
-        }
+        args = {"queue": ANY_QUEUE, "id": record["part"], "size": record["size"], "code": record.get("code", False)}
 
-        # Upload the part through the first queue, in chunks that fit into a message.
+        # Upload the part in chunks that fit into a message.
         for start in range(0, len(part), chunk_size):
-            put_args = {**args, "queue": queues[0], "start": record["start"] + start}
+            put_args = {**args, "start": record["start"] + start}
             self._client._run(_request("value_put", put_args, wire.pack_payload([part[start : start + chunk_size]])))
-        # With the first part of a value, also claim the value in the other queues. These requests carry no data.
-        if not record["start"]:
-            for queue in queues[1:]:
-                self._client._run(_request("value_put", {**args, "queue": queue}, None))
 
     def _restore_answers(self, records: list[Record]) -> None:
         answers = [[record.get("user"), record["once"], record["until_ms"]] for record in records]

@@ -54,7 +54,7 @@ class CodeStore:
             return True
 
         # Otherwise claim the value, so that the broker keeps it, and then write its file or send its contents.
-        claim = {"queue": self.reference.queue, "id": value_id, "size": len(data), "code": is_code, "shared": True}
+        claim = {"queue": self.reference.queue, "id": value_id, "size": len(data), "code": is_code}
         # Count the claim only once for each name. A name that has an id is already claimed.
         if not self.ids([name]):
             parts.count_claim(connection, value_id)

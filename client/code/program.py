@@ -170,14 +170,14 @@ class Program:
         header = self.header(bundle, has_sources)
         return (yield from self.store(bundle, has_sources)) if header is None else header
 
-    def prepare_task_headers(self, module: str, task: str, options: Mapping[str, Any]) -> Steps[dict[str, str]]:
+    def prepare_task_headers(self, module: str, task: str) -> Steps[dict[str, str]]:
         """Return the headers for the jobs of a task with `bundle=True`. Raises InvalidArgument."""
         if module == "__main__":
             module = self._add_script(task)
         header = yield from self._ensure_stored(self.refresh_bundle([module]), True)
         return {**header, TARGET: f"{module}:{task}"}
 
-    def prepare_map_headers(self, function: Any, is_pickled: bool, options: Mapping[str, Any]) -> Steps[dict[str, str]]:
+    def prepare_map_headers(self, function: Any, is_pickled: bool) -> Steps[dict[str, str]]:
         """Return the job header that refers to the bundle for `Client.map`.
 
         It is empty if the program has no modules of its own.

@@ -17,7 +17,7 @@ from ..types.job_ids import Span, merge_spans
 log = logging.getLogger("penstock")
 
 
-def keep_together(connection: BaseConnection, queue: str, spans: Iterable[Span]) -> Steps[None]:
+def keep_together(queue: str, spans: Iterable[Span]) -> Steps[None]:
     """Tell the broker that these submitted jobs form one array, so that it keeps their results until all finish.
 
     Nothing happens for a single job. A failure is only logged, because an error might make the caller submit the jobs

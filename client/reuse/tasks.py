@@ -116,7 +116,7 @@ def submit_reusing(
             offsets += [(call.first or call).offset for call in calls]
 
         spans = spans_of(offsets)
-        yield from keep_together(producer._connection, producer.queue, spans)
+        yield from keep_together(producer.queue, spans)
         submitted = ref, spans, 0  # Reused jobs may have finished at any time, so the log position is 0.
 
     on_reused(tally.reused)

@@ -14,7 +14,7 @@ connection, were certainly not carried out. They are sent again in a new session
 outcome fail with SessionExpired.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from enum import Enum
 from random import Random
 from typing import Any
@@ -34,15 +34,15 @@ from ...common.errors import (
     from_body,
 )
 from ...protocol import wire
-from ...protocol.incarnations import INCARNATIONS, INCARNATIONS_REVISION
-from ...protocol.large_values import OPS_WITH_STUBS, VALUES_REVISION
-from ...protocol.refusal_texts import SEQUENCE_GAP_HINT, describe_unknown
+from ...protocol.large_values import OPS_WITH_STUBS
+from ...protocol.refusal_texts import SEQUENCE_GAP_HINT
 from ...protocol.users.addresses import Address
 from .error_messages import with_python_names
 from .failure_detector import SILENCE_MS, FailureDetector, SilenceAction
 from .known_nodes import KnownNodes
 from .merging import WORTHWHILE_JOBS, Merged, Submission
 from .node_selection import NodeSelection
+from .old_nodes import PROBE, UPGRADE_REQUESTS, judge_hello, judge_probe, make_old_node_error
 from .request import RETRY_ELSEWHERE, TEMPORARY, KeptRequest, Request
 from .terms import Term, Terms
 from .transfers import Transfers
@@ -53,7 +53,6 @@ IDLE_CHECK_MS = 60_000
 REFRESH_MS = 10_000  # how often to refresh the list of nodes and, during an upgrade, the protocol revision
 NEVER_MS = 2**62
 OUTAGE_MS = 2_000
-END_WAIT_REVISION = 5  # the first protocol revision with the request `end_wait`
 WRITES_AHEAD = 3  # With this many write requests in flight, single jobs wait for a reply and are merged.
 DELAYED_MS = 100  # A long poll that is sent later than this asks only for the rest of its wait.
 WAITING_CHECK_MS = 1_000  # how often to check for expired requests while connecting
@@ -105,6 +104,7 @@ class Session:
         self.nodes: set[str] = set()  # the addresses that the broker has announced
         self.files: Mapping[str, Any] | None = None  # where a private broker keeps large values
         self.revision = 1  # the protocol revision that the current node supports
+        self.on_ready: Callable[[], None] | None = None  # called whenever a node has accepted `hello`
         self.read_only = bool(hello.get("read_only"))
         self.known_nodes = KnownNodes(endpoints, address, machine)
 
@@ -118,7 +118,8 @@ class Session:
         self._forgotten: tuple[Request, int] | None = None
         self._window = Window()  # the unanswered requests, and the limits on requests in flight
         self._transfers = Transfers()  # allows more time while large messages cross the connection
-        self._asks_progress = True  # False for a node before 0.7.0, which refuses a hello that asks for notices.
+        self.is_node_old = False  # whether the current node gets only UPGRADE_REQUESTS
+        self._probed_hello: Mapping[str, Any] | None = None  # the reply to `hello`, until PROBE has been answered
         self.outstanding = self._window.outstanding  # requests that were sent and have no reply, by sequence number
 
         self._retry_ms = now_ms  # when to make the next attempt to connect
@@ -190,29 +191,25 @@ class Session:
     def _start(self, request: Request, now_ms: int) -> None:
         if request.deadline_ms is not None:
             self._window.timed.add(request)
+        if self.is_node_old and self.state is READY and request.op not in UPGRADE_REQUESTS:
+            self._drop(now_ms)  # The reply to the next `hello` decides what becomes of the request.
         if self.state is READY and self._window.can_send(request):
             self._send(request, now_ms)
         else:
             self._window.wait(request)
 
     def end_wait(self, request: Request, now_ms: int) -> None:
-        """Ask the broker to answer a long-polling request now.
-
-        Older nodes lack the `end_wait` request, so they get the original request again with no wait. That fallback has
-        a race: if the first reply is already on its way and its lease has ended, a repeated `pull` leases messages for
-        a reply that is never read.
-        """
+        """Ask the broker to answer a long-polling request now."""
         if request.done or self.read_only or request.args.get("wait_ms") == 0:  # read-only requests never wait
             return
         # if the request is repeated after a reconnect, it must not wait again
         request.args = {**request.args, "wait_ms": 0}
-        # Prepare the frames for such a repetition. An older node gets them now, and a newer node gets `end_wait`.
         if request.sequence:  # The request has been sent.
-            request.frames = frames = wire.request(request.op, request.sequence, request.args, request.payload)
+            request.frames = wire.request(request.op, request.sequence, request.args, request.payload)
             if self.state is State.READY:
-                if self.revision >= END_WAIT_REVISION:
-                    frames = wire.request("end_wait", self._window.free_sequence(), {"sequence": request.sequence})
-                self.sends.append(frames)
+                self.sends.append(
+                    wire.request("end_wait", self._window.free_sequence(), {"sequence": request.sequence})
+                )
                 self._sent_ms = now_ms
 
     def connected(self, now_ms: int) -> None:
@@ -269,7 +266,7 @@ class Session:
             self._failure_detector.on_received(now_ms)
             if sequence == 0 and self.state is State.GREETING:
                 self._on_hello_reply(status, body, now_ms)
-            elif status == "ok" and "now_ms" in body:  # a reply to a ping; release 0.1.0 sends no revision
+            elif status == "ok" and "now_ms" in body:  # a reply to a ping
                 self.revision = int(body.get("revision", self.revision))
                 self._update_nodes(body, now_ms)
             return  # the message answers no outstanding request: it is a reply to `hello` or a ping, or a duplicate
@@ -350,7 +347,8 @@ class Session:
         self.endpoint = self._node_selection.take(now_ms)
         self.sends.clear()
         self.state = State.CONNECTING
-        self._asks_progress = True
+        self.is_node_old = False
+        self._probed_hello = None
         self._deadline_ms = now_ms + self._failure_detector.handshake_ms(now_ms - self._lost_ms)
 
     def _record_break(self, now_ms: int) -> None:
@@ -383,33 +381,43 @@ class Session:
         self.state = State.GREETING
         self._deadline_ms = now_ms + self._failure_detector.connect_ms(now_ms - self._lost_ms)
         args = self._hello if self.id is None else {**self._hello, "session": self.id}
-        self.sends.append(wire.request("hello", 0, {**args, "progress": True} if self._asks_progress else args))
+        self.sends.append(wire.request("hello", 0, args if self.is_node_old else {**args, "progress": True}))
 
     def _on_hello_reply(self, status: str, body: Mapping[str, Any], now_ms: int) -> None:
-        """Handle the reply to `hello`: start serving requests, send `hello` again, or leave the node."""
-        if status == "SessionExpired" and self.id is not None:
+        """Handle the reply to `hello` or PROBE: start serving requests, ask again, or leave the node."""
+        if self._probed_hello is not None:
+            self.is_node_old = judge_probe(body)
+            self._enter_ready(self._probed_hello, now_ms)
+        elif status == "SessionExpired" and self.id is not None:
             # The old session is gone, so ask for a new one.
             self._expire(None)
             self._send_hello(now_ms)
-        elif status == "InvalidArgument" and self._asks_progress:
-            # An older node refuses the argument `progress`, so try again without it.
-            self._asks_progress = False
+        elif status == "InvalidArgument" and not self.is_node_old:
+            # A node before 0.7.0 refuses the argument `progress`.
+            self.is_node_old = True
             self._send_hello(now_ms)
         elif status == "ok":
             self._forgotten = None  # The session goes on, so an earlier refusal no longer matters.
-            self._enter_ready(body, now_ms)
-        else:
-            error = from_body(status, body)
-            self._failure_reason = str(error)
-            # After a temporary refusal, requests keep waiting, and the client tries another node. Any other refusal
-            # fails them.
-            if status in TEMPORARY:
-                if isinstance(error, NoQuorum | LimitReached):
-                    self._service_error = error
-                self._follow_redirect(error)
+            is_node_old = judge_hello(body, self.read_only)
+            if is_node_old is None:
+                self._probed_hello = body
+                self.sends.append(wire.request(PROBE, 0, {}))
             else:
-                self._fail_all(error)
-            self._drop(now_ms)
+                self.is_node_old = is_node_old
+                self._enter_ready(body, now_ms)
+        else:
+            self._leave_node(from_body(status, body), now_ms)
+
+    def _leave_node(self, error: PenstockError, now_ms: int) -> None:
+        """Give up a node that does not serve this client. Unless the error is temporary, fail all requests with it."""
+        self._failure_reason = str(error)
+        if error.code in TEMPORARY:
+            if isinstance(error, NoQuorum | LimitReached):
+                self._service_error = error
+            self._follow_redirect(error)
+        else:
+            self._fail_all(error)
+        self._drop(now_ms)
 
     def _enter_ready(self, body: Mapping[str, Any], now_ms: int) -> None:
         """Adopt the session and the limits from a successful reply to `hello`, and send all unanswered requests.
@@ -434,6 +442,11 @@ class Session:
             self.epoch += 1
             self._window.count_from(last_sequence + 1)
 
+        unanswered_ops = {request.op for request in self._window.list_unanswered() if not request.done}
+        if self.is_node_old and not unanswered_ops <= UPGRADE_REQUESTS:
+            self._leave_node(make_old_node_error(is_replicated=len(body.get("nodes", ())) > 1), now_ms)
+            return
+
         self.state = State.READY
         self._sent_ms = now_ms
         self._service_error = None
@@ -443,6 +456,8 @@ class Session:
             self._end_polls_after_restore(term)
         self._resend_outstanding(now_ms)
         self._send_waiting(now_ms)
+        if self.on_ready is not None:
+            self.on_ready()
 
     def _adopt_settings(self, body: Mapping[str, Any]) -> None:
         """Take the limits, the protocol revision and the announced nodes from a reply to `hello`."""
@@ -499,16 +514,10 @@ class Session:
             self._send(request, now_ms)
 
     def _send(self, request: Request, now_ms: int) -> None:
-        """Adapt a request to the node's protocol revision, give it a sequence number, and add it to `sends`.
-
-        The request fails if it is invalid or too large.
-        """
-        if request.op in OPS_WITH_STUBS and self.revision >= VALUES_REVISION:  # Only now is the revision certain.
+        """Give a request a sequence number, and add it to `sends`. The request fails if it is invalid or too large."""
+        if request.op in OPS_WITH_STUBS:
             # With a limit of 0 for inline values, the node replies with stubs, which refer to large values.
             request.args = {**request.args, "inline_max": 0}
-        # An older node does not know the argument that tells a queue from an earlier queue with the same name.
-        if self.revision < INCARNATIONS_REVISION and INCARNATIONS in request.args:
-            request.args = {name: value for name, value in request.args.items() if name != INCARNATIONS}
         if request.wait_ms:
             self._shorten_wait(request, now_ms)
         try:
@@ -572,7 +581,7 @@ class Session:
             self._retry_elsewhere(request, error, now_ms)
         else:
             self._window.settle(request)
-            self._fail_or_split(request, _explain_old_broker(error), now_ms)
+            self._fail_or_split(request, error, now_ms)
 
     def _retry_elsewhere(self, request: Request, error: PenstockError, now_ms: int) -> None:
         if request.refused_ms is None:
@@ -775,15 +784,3 @@ class Session:
         for request in self._window.list_unanswered():
             if not request.done:
                 self._give_up(request, error)
-
-
-def _explain_old_broker(error: PenstockError) -> PenstockError:
-    """Return a broker's error, or a clearer error if the broker is too old to know the options of fair queues."""
-    if error.code == "InvalidArgument":
-        for name in ("tenant", "fair_by", "max_leased_per_tenant"):
-            if error.message.endswith((describe_unknown("argument", name), describe_unknown("option", name))):
-                return InvalidArgument(
-                    f"the broker does not know the option {name}",
-                    "upgrade all its nodes to Penstock 0.4.0 or later, or to 0.5.0 for a search",
-                )
-    return error

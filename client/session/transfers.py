@@ -60,8 +60,6 @@ class Transfers:
         """Remember what was under way when a connection was lost or given up."""
         stuck = [request for request in outstanding if request in self._reply_bytes][:1]
         stuck = stuck or [request for request in outstanding if self._measure(request) >= LARGE_BYTES][:1]
-        if not stuck and not self.has_counters:  # An older broker does not announce its large replies.
-            stuck = [*outstanding]
         self._broken = endpoint, {request: now_ms - max(request.sent_ms, self.answered_ms) for request in stuck}
 
     def take_hopeless(self, endpoint: str | None) -> list[tuple[Request, TooLarge]]:

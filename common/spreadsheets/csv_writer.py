@@ -135,7 +135,8 @@ class Spreadsheet:
             ordinary_count, ordinary_size, appended_count, appended_size, late_count, late_size = _ROW.unpack(head)
             line = read(ordinary_size) + b"," * (len(ordinary_names) - max(ordinary_count, 1))
             line += read(appended_size) + b"," * (len(appended_names) - appended_count)
-            yield line + read(late_size) + b"," * (len(late_names) - late_count) + b"\r\n"
+            line += read(late_size) + b"," * (len(late_names) - late_count)
+            yield (line if ordinary_names else line.removeprefix(b",")) + b"\r\n"
 
     def _format_line(self, values: Iterable[Any]) -> bytes:
         """Convert values to cells, and return them as one line of CSV without a line ending.

@@ -29,7 +29,6 @@ from ...common.errors import (
     shown,
 )
 from ...protocol.headers import FIRST_JOB, STUDY
-from ...protocol.incarnations import TASK_CLIENT
 from ...protocol.job_status import JobStatus
 from ...protocol.large_values import Buffer, Ref, pack_stub
 from ...protocol.limits import SAVED_BYTES, SAVED_NAME_MAX
@@ -96,7 +95,7 @@ class JobOrigin:
 
         with self._lock:
             if self._client is None or self._pid != os.getpid():  # a task may fork
-                self._client = connect(self.endpoints, name=TASK_CLIENT, retry_for=timeout_s)
+                self._client = connect(self.endpoints, name="penstock-task", retry_for=timeout_s)
                 if timeout_s < RETRY_FOR_S:
                     # Later requests wait through an outage, as the requests of `client` always do.
                     self._client._connection.retry_for(RETRY_FOR_S * 1000)

@@ -249,7 +249,7 @@ class FutureReader:
                 offsets.append(job.wait())
             except PenstockError:  # The job's future reports the refusal.
                 continue
-        self._run(keep_together(self.connection, self.queue, spans_of(offsets)))
+        self._run(keep_together(self.queue, spans_of(offsets)))
 
     def withdraw(self, calls: Iterable[Call], running: bool = False) -> int:
         """Cancel the jobs that no pool has leased yet, and return their number.

@@ -90,10 +90,7 @@ class RequestVoteResponse(NamedTuple):
 
 
 class NodeProtocol(NamedTuple):
-    """Announces that the sender supports a later protocol version than the nodes are using.
-
-    Release 0.1.0 ignores this message.
-    """
+    """Announces that the sender supports a later protocol version than the nodes are using."""
 
     term: int
     sender: int

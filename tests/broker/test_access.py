@@ -26,6 +26,7 @@ from penstock.protocol import wire
 from penstock.protocol.access import RIGHTS, ROLES, Grant, rights_on
 from penstock.protocol.kinds import Name, QueueName
 from penstock.protocol.operations import OPERATIONS, Operation
+from penstock.protocol.version import VERSION
 
 REALM = "0f" * 16
 HOUR_MS = 3_600_000
@@ -87,7 +88,7 @@ def denied(reply: Reply) -> str:
 
 def test_pools_report_queues_of_theirs_and_are_seen_by_those_who_see_the_queues(office: Office) -> None:
     about = dict.fromkeys(("busy", "in_hand", "done", "failed", "started_ms"), 0)
-    about |= {"host": "a", "pid": 7, "name": "pool", "phase": "ready", "ranks": 2, "tasks": "tasks"}
+    about |= {"host": "a", "pid": 7, "name": "pool", "phase": "ready", "ranks": 2, "tasks": "tasks", "release": VERSION}
     assert office["lea"].do("pool_report", queues=["q"], **about).ok == {}
     assert "may not pull from q2" in denied(office["lea"].do("pool_report", queues=["q", "q2"], **about))
     workers = [

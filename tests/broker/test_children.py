@@ -3,11 +3,11 @@
 import pickle
 
 import pytest
+from kit.old_protocol import use_old_protocol
 from kit.world import Client, World
 
 from penstock.broker.node.turn_context import Limits
 from penstock.broker.state import children
-from penstock.peers.raft.core import Raft
 from penstock.protocol import values, wire
 from penstock.protocol.headers import AFTER, FROM_PARENTS, PARENT_QUEUES
 
@@ -130,7 +130,7 @@ def test_neither_a_retry_nor_a_rerun_gets_the_results_of_the_new_queue():
 
 
 def test_rule_37_children_from_before_the_upgrade_are_held_released_and_ended(monkeypatch):
-    monkeypatch.setattr(Raft, "common_protocol", lambda self, own: 5)
+    use_old_protocol(monkeypatch, 5)
     client = start()
     add_child(client, on_failure="release")
     add_child(client, None, ("load", "other"), on_failure="release")
@@ -148,7 +148,7 @@ def test_rule_37_children_from_before_the_upgrade_are_held_released_and_ended(mo
 
 @pytest.mark.parametrize("restarts", [False, True])
 def test_a_queue_that_was_created_again_before_the_upgrade_is_told_by_its_age(monkeypatch, restarts):
-    monkeypatch.setattr(Raft, "common_protocol", lambda self, own: 5)
+    use_old_protocol(monkeypatch, 5)
     client = start()
     submit(client, "load")
     finish(client, "load")
@@ -173,7 +173,7 @@ def test_a_queue_that_was_created_again_before_the_upgrade_is_told_by_its_age(mo
 
 
 def test_children_from_an_older_export_keep_their_parents_although_the_queues_are_younger(monkeypatch):
-    monkeypatch.setattr(Raft, "common_protocol", lambda self, own: 5)
+    use_old_protocol(monkeypatch, 5)
     client = start()
     finish(client, "load")
     add_child(client, values.pack(ARGUMENT))

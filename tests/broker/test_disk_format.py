@@ -6,6 +6,7 @@ from typing import Any
 
 import msgpack
 import pytest
+from kit.old_protocol import use_old_protocol
 from kit.world import Client, World
 
 from penstock.broker.node.checkpoint import Writes
@@ -18,7 +19,6 @@ from penstock.broker.storage.rows import FORMAT, TABLES
 from penstock.broker.storage.store import Store
 from penstock.peers import commands as cmd
 from penstock.peers.entry import Entry
-from penstock.peers.raft.core import Raft
 from penstock.protocol.version import PROTOCOL, PROTOCOLS
 from penstock.protocol.wire import pack_payload
 from penstock.testing.memory_disk import MemoryDisk
@@ -141,7 +141,7 @@ def test_a_change_of_the_checkpoint_needs_a_new_format_number() -> None:
 
 @pytest.mark.parametrize("back", [1, 2])
 def test_rule_37_the_checkpoint_keeps_its_shape_until_the_protocol_rises(monkeypatch, back) -> None:
-    monkeypatch.setattr(Raft, "common_protocol", lambda self, own: PROTOCOL - back)
+    use_old_protocol(monkeypatch, PROTOCOL - back)
     assert shape() == SHAPES[FORMAT - back]
 
 

@@ -3,9 +3,6 @@
 import pytest
 from kit.lab import Job, Lab
 
-from penstock.peers.raft.core import Raft
-from penstock.protocol.version import DRAIN_PROTOCOL
-
 from .test_access import Office, denied, key
 
 
@@ -70,11 +67,6 @@ def test_a_pool_with_an_undrained_queue_is_never_called_drained_and_needs_rights
     assert denied(gil.do("pool_drain", pool="a")) == "gil may not manage all queues of this pool (ask an admin)"
     assert office.admin.do("pool_drain", pool="a").ok
     assert lab.list("drain") == {"a": "drained"}
-
-
-def test_rule_37_no_pool_is_drained_until_all_nodes_know_how(monkeypatch):
-    monkeypatch.setattr(Raft, "common_protocol", lambda self, own: DRAIN_PROTOCOL - 1)
-    assert "not all nodes have version 0.7.0" in Lab("a").user.do("pool_drain", pool="a").body["message"]
 
 
 def test_a_pool_is_listed_with_the_expiry_of_its_token():

@@ -33,7 +33,8 @@ from penstock.broker.node.turn_context import Counters
 from penstock.cli.local.private_cluster import PrivateCluster
 from penstock.cli.local.private_daemon import PrivateDaemon
 from penstock.cli.local.processes import PENSTOCK
-from penstock.client import audit, contexts
+from penstock.client import audit
+from penstock.client.login import contexts
 from penstock.client.login.keys import log_in
 from penstock.common.errors import InvalidArgument, LimitReached, Unauthenticated
 from penstock.common.sockets.curve import new_keys, raw, read_keys

@@ -4,6 +4,7 @@ from typing import Any
 
 import msgpack
 import pytest
+from kit.old_protocol import use_old_protocol
 from kit.world import Client
 
 from penstock.broker.commands.access import EXPIRED_RETENTION_MS
@@ -71,10 +72,8 @@ def test_who_revokes_many_keys_displaces_only_their_own(office: Office, monkeypa
     assert AccessTable.unpack(msgpack.unpackb(msgpack.packb(table.pack()))).former_keys == table.former_keys
 
 
-def test_nothing_is_remembered_while_a_node_of_an_earlier_release_may_be_a_member(
-    office: Office, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(office.node.raft, "common_protocol", lambda own: TASKS_PROTOCOL - 1)
+def test_the_log_of_an_earlier_protocol_remembers_nothing(office: Office, monkeypatch: pytest.MonkeyPatch) -> None:
+    use_old_protocol(monkeypatch, TASKS_PROTOCOL - 1)
     office.node.context.state.protocol = TASKS_PROTOCOL - 1
     revoke(office, "ana")
     assert len(office.node.context.state.access.pack()) == 6

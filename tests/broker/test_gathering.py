@@ -5,6 +5,7 @@ from kit.world import Client, World
 
 from penstock.broker.node.gathering import GATHER_MS, STREAK, UNFINISHED
 from penstock.protocol import wire
+from penstock.protocol.version import VERSION
 
 QUEUES = [["q", "", None], ["other", "", None]]
 
@@ -20,7 +21,15 @@ class Loop:
             assert self.program.do("create", name=name, kind="queue").ok
         if is_pool:
             about = dict.fromkeys(("busy", "in_hand", "done", "failed", "started_ms"), 0)
-            about |= {"host": "a", "name": "pool", "phase": "ready", "ranks": 2, "tasks": "", "pid": 7}
+            about |= {
+                "host": "a",
+                "name": "pool",
+                "phase": "ready",
+                "ranks": 2,
+                "tasks": "",
+                "pid": 7,
+                "release": VERSION,
+            }
             assert self.consumer.do("pool_report", queues=["q", "other"], **about).ok == {}
         self.pull()
 

@@ -5,11 +5,11 @@ from typing import Any
 
 import msgpack
 import pytest
+from kit.old_protocol import use_old_protocol
 from kit.world import Client, World
 
 from penstock.broker.commands.measure import shares_of
 from penstock.broker.rows.cells import SIZES
-from penstock.peers.raft.core import Raft
 from penstock.protocol import wire
 
 from .test_restore import move
@@ -65,7 +65,7 @@ def test_only_as_much_of_a_batch_is_dropped_as_necessary() -> None:
 def test_existing_messages_are_counted_without_the_finished_bodies(way: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("penstock.broker.node.size_scan.RANGES_MAX", 2)
     with monkeypatch.context() as patch:
-        patch.setattr(Raft, "common_protocol", lambda self, own: 5)
+        use_old_protocol(patch, 5)
         ana = with_queues(q={"max_bytes": 10**6} if way == "upgrade" else {})
         for _ in range(7):
             leave(ana, SMALL, LARGE)

@@ -17,6 +17,7 @@ from penstock.broker.storage.recovery import load_state_machine
 from penstock.common.errors import ERRORS
 from penstock.protocol import wire
 from penstock.protocol.runs import Run
+from penstock.protocol.version import VERSION
 from penstock.testing.memory_disk import MemoryDisk
 
 pytestmark = pytest.mark.slow
@@ -119,6 +120,7 @@ class Crowd:
             pool = {
                 "host": dice.choice(["n1", "n1", "n2"]),
                 "pid": 7,
+                "release": VERSION,
                 "name": "lab",
                 "tasks": "study",
                 "ranks": dice.randint(1, 2),

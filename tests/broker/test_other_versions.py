@@ -10,6 +10,7 @@ from penstock.broker.node import refusals
 from penstock.broker.node.other_versions import FIRST_REPORT_MS
 from penstock.protocol import wire
 from penstock.protocol.limits import DEPLOY_MS
+from penstock.protocol.version import VERSION
 
 pytestmark = pytest.mark.slow
 
@@ -29,19 +30,18 @@ class Call(NamedTuple):
 
 
 class Deploy(Lab):
-    """Pools with one rank each, whose `outlines` are given by host. The hosts in `released` behave like 0.9.0."""
+    """Pools with one rank each, whose `outlines` are given by host."""
 
-    def __init__(self, outlines, released="", **options):
-        self.outlines, self.released = outlines, released
+    def __init__(self, outlines, **options):
+        self.outlines = outlines
         self.refused, self.ran_on = Counter(), {}
         super().__init__(outlines, ranks=1, **options)
 
     def report(self, host):
         about = dict.fromkeys(("done", "failed", "started_ms", "pid", "busy", "in_hand", "ranks"), 1)
         about |= {"phase": "ready", "tasks": "", "runs": [["q", "fit"]], "code": self.outlines[host]}
-        if host not in self.released:
-            about["parameters"] = [self.outlines[host]]
-        self.pools[host].ask("pool_report", queues=["q"], host=host, name="p", **about)
+        about["parameters"] = [self.outlines[host]]
+        self.pools[host].ask("pool_report", queues=["q"], host=host, name="p", release=VERSION, **about)
 
     def occupy(self, host):
         """Give a pool a long job that no other pool accepts."""
@@ -59,11 +59,8 @@ class Deploy(Lab):
                 continue
             self._running[host].remove(run)
             self.refused[offset] += 1
-            op, args = "reject", {"refused": self.jobs[offset].names.split()}
-            if host in self.released:
-                op, args = "release", {"delay_ms": 500}
-            args |= {"lease": lease, "ranges": [[offset, 1]]}
-            self.world.turn([(pool.route, wire.request(op, pool.number(op), args, None))])
+            args = {"refused": self.jobs[offset].names.split(), "lease": lease, "ranges": [[offset, 1]]}
+            self.world.turn([(pool.route, wire.request("reject", pool.number("reject"), args, None))])
         super()._settle(host, pool)
 
 
@@ -150,21 +147,12 @@ def test_a_pool_that_never_reports_to_a_new_primary_delays_a_misspelt_job_only_b
     assert lab.run([Call("scael")]) <= FIRST_REPORT_MS + 1_000
 
 
-def test_the_delay_of_a_refusal_keeps_the_job_from_a_pool_of_the_last_release():
-    lab = Deploy({"a": OLD, "b": NEW}, released="a")
-    lab.run([Call("scale x", 1_000)] * 10)
-    assert (lab.dead, max(lab.refused.values())) == (0, 1)
-
-
-@pytest.mark.parametrize(("released", "note"), [("", ""), ("a", "the task wants to run again in 500ms")])
-def test_a_task_that_wants_to_run_again_in_half_a_second_refuses_nothing(released, note):
-    lab = Deploy({"a": OLD, "b": NEW}, released=released)
+def test_a_task_that_wants_to_run_again_in_half_a_second_refuses_nothing():
+    lab = Deploy({"a": OLD, "b": NEW})
     lab.occupy("b")
     lab.add([Call("x", HOUR_MS)])
     lab.run(until=lambda: lab.is_running("a"))
     pool, (_, lease, offset) = lab.pools["a"], lab._running["a"].pop()
-    if note:
-        assert pool.do("job_log", lease=lease, offset=offset, lines=[note]).status == "ok"
     pool.do("release", lease=lease, ranges=[[offset, 1]], delay_ms=500)
     assert 400 <= lab.run(until=lambda: lab.is_running("a")) <= 700
 

@@ -10,12 +10,13 @@ from penstock.client.types.info import HandlerInfo, PoolInfo, WorkerInfo
 from penstock.protocol.headers import TASK
 from penstock.protocol.limits import WORKERS_MAX
 from penstock.protocol.operations import HANDLER, WORKER
+from penstock.protocol.version import VERSION
 
 
 def report(client: Client, *queues: str, **about: Any) -> Reply:
     numbers = dict.fromkeys(("busy", "in_hand", "done", "failed", "started_ms"), 0)
     about = {"host": "a", "pid": 7, "name": "pool", "phase": "ready", "ranks": 2, "tasks": "tasks"} | numbers | about
-    return client.do("pool_report", queues=queues, **about)
+    return client.do("pool_report", queues=queues, release=VERSION, **about)
 
 
 def hosts(client: Client, **args: Any) -> list[str]:

@@ -1,6 +1,7 @@
-"""A node in a cluster that speaks the protocol of the release before: what it writes can be read there."""
+"""The log entries of an earlier protocol keep their effect, and the protocol rises safely."""
 
 import pytest
+from kit.old_protocol import use_old_protocol
 from kit.world import Client, World
 
 from penstock.broker.commands.state_machine import HANDLERS
@@ -9,7 +10,6 @@ from penstock.broker.node.housekeeping import RESUME_MS
 from penstock.broker.queues.kind_index import FIRST_KINDS_MAX
 from penstock.peers import commands as cmd
 from penstock.peers.entry import Entry
-from penstock.peers.raft.core import Raft
 from penstock.protocol import wire
 from penstock.protocol.version import PROTOCOL, PROTOCOLS
 
@@ -20,8 +20,8 @@ LIMITED = {"penstock-task": "sim", "penstock-time-limit-ms": 60_000}
 
 @pytest.fixture
 def old_member(monkeypatch: pytest.MonkeyPatch) -> pytest.MonkeyPatch:
-    """One member knows the first protocol only. Undone, it was upgraded."""
-    monkeypatch.setattr(Raft, "common_protocol", lambda self, own: 1)
+    """The node writes the log of the first protocol. Undone, it was upgraded."""
+    use_old_protocol(monkeypatch, 1)
     return monkeypatch
 
 
@@ -36,8 +36,7 @@ def test_rule_37_new_kinds_are_written_when_the_last_node_knows_them(old_member:
     ana = Client(world, "ana")
     ana.do("create", name="jobs", kind="queue")
     kinds = world.node.context.state.queue("jobs").groups[""].kinds
-    ana.append("jobs", b"x", headers=[LIMITED])
-    assert kinds.names == ["sim"]
+    ana.append("jobs", b"x", headers=[{"penstock-task": "sim"}])
     many = [{"penstock-task": f"task {number}"} for number in range(FIRST_KINDS_MAX[0])]
     assert ana.append("jobs", *[b"x"] * len(many), headers=[*many]).status == "InvalidArgument"
     assert ana.do("ping").ok["revision"] == PROTOCOLS[1].revision < wire.REVISION
@@ -50,19 +49,18 @@ def test_rule_37_new_kinds_are_written_when_the_last_node_knows_them(old_member:
     assert taken(world).disk_format == PROTOCOLS[PROTOCOL].disk_format
 
 
-def test_rule_37_rights_stop_schedules_at_once_when_the_last_node_does_so(old_member: pytest.MonkeyPatch) -> None:
+def test_rule_37_a_right_lost_under_an_earlier_protocol_stops_a_schedule(
+    old_member: pytest.MonkeyPatch,
+) -> None:
     office = Office()
     add_schedule(office["pia"])
-    assert "not all nodes have version" in office.admin.do("schedule_give", name="tick", user="max").body["message"]
     assert office.admin.do("user_set", name="pia", roles=[]).ok.keys() == {"name", "roles", "disabled"}
     assert not office.admin.do("schedule", name="tick").ok["paused"]
     unknown = office.admin.do("role_set", name="reader", grants=["read:q"])
     assert unknown.body["hint"] == "rights are see, push, pull, manage, admin: say push:forecast", "as the old one says"
-    assert "an admin can add pull:q" in office["mona"].do("peek", name="q").body["hint"]
+    old_member.undo()
     office.advance(60_000)
     assert office.admin.do("schedule", name="tick").ok["reason"] == "its owner may no longer push to q"
-    old_member.undo()
-    office.turn()
     assert office.admin.do("schedule_give", name="tick", user="max").ok["user"] == "max"
 
 

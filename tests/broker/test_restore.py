@@ -17,7 +17,6 @@ from penstock.broker.storage.recovery import load_state_machine
 from penstock.cli.commands.transfer import to_json_record
 from penstock.cli.files.stored import Line, build_restore_requests
 from penstock.peers import commands as cmd
-from penstock.peers.raft.core import Raft
 from penstock.protocol import wire
 
 from .test_access import Office
@@ -324,23 +323,6 @@ def test_only_admins_restore_and_jobs_go_to_the_users_of_these_names() -> None:
     assert office.admin.do("restore", one, **args).ok
     assert office["pia"].do("job_info", queue="q", offset=0).ok["user"] == "pia"
     assert office["paul"].do("job_info", queue="q", offset=0).status == "PermissionDenied"
-
-
-def test_rule_37_nothing_is_restored_as_long_as_a_node_does_not_know_how(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Raft, "common_protocol", lambda self, own: 1)
-    ana = Client(World(), "ana")
-    ana.do("create", name="q", kind="queue")
-    for op, args in (
-        ("restore", {"queue": "q", "first": 0, "end": 5}),
-        ("restore_answers", {"answers": [[None, "x", 0]]}),
-    ):
-        refused = ana.do(op, wire.pack_payload([]), **args)
-        assert (refused.status, "not all nodes have version 0.2.0" in refused.body["message"]) == (
-            "InvalidArgument",
-            True,
-        )
-    refused = ana.do("create", name="replies", kind="queue", lease=1)
-    assert "not all nodes have version 0.2.0, which has queues that end with a lease" in refused.body["message"]
 
 
 def test_answers_are_kept_unless_the_id_was_used_here(source: World, target: World) -> None:

@@ -2,9 +2,10 @@
 
 import msgpack
 import pytest
+from kit.old_protocol import use_old_protocol
 from kit.world import Client, World
 
-from penstock.broker.node import node, thinning
+from penstock.broker.node import thinning
 from penstock.broker.offline.backup import back_up
 from penstock.broker.offline.export import read_all
 from penstock.broker.queues.ranges import RangeSet
@@ -179,7 +180,7 @@ def test_rule_25_a_message_that_moves_while_its_entry_is_examined_is_kept(client
 
 def test_rule_37_an_existing_directory_is_thinned_after_the_protocol_switch_without_loading_queues(monkeypatch):
     with monkeypatch.context() as patch:
-        patch.setattr(node, "PROTOCOL", 5)
+        use_old_protocol(patch, 5)
         leave_dead_letter(client := start(World()))
         settle(client)
         assert len(stored(client)) == 20

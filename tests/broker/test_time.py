@@ -5,6 +5,7 @@ from penstock.peers import commands as cmd
 from penstock.peers.entry import Entry
 from penstock.peers.raft.messages import AppendEntries, AppendEntriesResponse, RequestVoteResponse
 from penstock.protocol import wire
+from penstock.protocol.version import PROTOCOL
 from penstock.testing.memory_disk import MemoryDisk
 
 from .test_replica import Replica
@@ -23,6 +24,7 @@ def log(*commands: cmd.Command, stamp_ms: int = 1_000, term: int = 1) -> list[En
 
 
 LEASED = log(
+    cmd.SetProtocol(PROTOCOL),
     cmd.Create("jobs", "queue", {}),
     cmd.AppendMessages("jobs", 1, len(PAYLOAD), True),
     cmd.Pull("jobs", "", -1, 1, 1 << 20, LEASE_MS),
@@ -67,8 +69,12 @@ def ends(replica: Replica) -> list[tuple[int, int]]:
 
 def follower() -> Replica:
     """Its log has a lease from an earlier primary."""
+    return follow(LEASED)
+
+
+def follow(entries):
     replica = Replica()
-    replica.turn(AppendEntries(1, 2, 0, 0, tuple(LEASED), len(LEASED), 1, len(LEASED), False))
+    replica.turn(AppendEntries(1, 2, 0, 0, tuple(entries), len(entries), 1, len(entries), False))
     assert len(replica.node.context.state.leases) == 1
     return replica
 
@@ -88,7 +94,7 @@ def agreed(replica: Replica, ms: int = 0) -> None:
     while True:
         raft = replica.node.raft
         replica.turn(AppendEntriesResponse(raft.term, 2, raft.log.last, raft.round))
-        replica.node.writes_durable()
+        replica.replies += replica.node.writes_durable()
         if replica.now_ms >= end_ms:
             return
         replica.now_ms = min(end_ms, replica.now_ms + 100)

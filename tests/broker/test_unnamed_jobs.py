@@ -5,9 +5,9 @@ from typing import Any
 import pytest
 from kit.world import Client, World
 
-from penstock.broker.rows.cells import POOL, fields_of, read_cells
 from penstock.protocol import wire
 from penstock.protocol.headers import COMMAND, TASK
+from penstock.protocol.version import VERSION
 
 from .test_restore import move
 
@@ -24,7 +24,7 @@ def pool(world: World, *tasks: str, **more: Any) -> Client:
     client, runs = Client(world, f"pool of {tasks}"), [["q", task] for task in tasks]
     about = dict.fromkeys(("pid", "ranks", "busy", "in_hand", "done", "failed", "started_ms"), 1)
     texts = dict.fromkeys(("host", "name", "phase", "tasks"), "x")
-    assert client.do("pool_report", queues=["q"], runs=runs, **about, **texts, **more).status == "ok"
+    assert client.do("pool_report", queues=["q"], runs=runs, release=VERSION, **about, **texts, **more).status == "ok"
     return client
 
 
@@ -87,13 +87,3 @@ def test_a_new_queue_does_not_inherit_the_task_of_a_deleted_queue(ana: Client) -
     assert ana.do("create", name="q", kind="queue").ok
     ana.append("q", b"x")
     assert found(ana, "a") == []
-
-
-def test_the_history_keeps_its_old_format_until_all_nodes_are_upgraded(
-    ana: Client, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("penstock.broker.node.request_handler.RESULTS_PROTOCOL", 1_000)
-    pool(ana.world, "a")
-    ana.world.restart(clean=True)
-    rows = read_cells(ana.world.node.context.state.pools.periods._store, POOL)
-    assert [len(fields_of(raw)) for _, raw in rows] == [10]

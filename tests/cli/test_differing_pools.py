@@ -12,6 +12,7 @@ from penstock.client.connection import operations
 from penstock.client.types.info import PoolOffer
 from penstock.client.types.job_errors import make_job_error
 from penstock.compute.protocol.job_errors import pack_error
+from penstock.protocol.version import VERSION
 
 MODEL = """
     import time, penstock
@@ -51,7 +52,7 @@ def test_health_only_warns_of_a_last_attempt_that_waits_for_another_host(desk, r
     def report(host):
         about = dict.fromkeys(("pid", "ranks", "busy", "in_hand", "done", "failed", "started_ms"), 1)
         about |= {"queues": [desk.queue], "host": host, "name": "p", "phase": "ready", "tasks": ""}
-        yield operations._request("pool_report", **about)
+        yield operations._request("pool_report", release=VERSION, **about)
 
     def pull():
         return (yield operations._request("pull", queue=desk.queue, messages=1, lease_ms=600_000)).body["lease"]

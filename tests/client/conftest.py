@@ -16,6 +16,7 @@ from faults.workers import daemon_at
 import penstock
 from penstock.cli.local.private_daemon import PrivateDaemon
 from penstock.protocol import wire
+from penstock.protocol.version import VERSION
 from penstock.testing import Broker
 from penstock.testing.fixtures import broker as broker
 
@@ -104,6 +105,7 @@ class FakeDaemon:
                     "session": request.args.get("session", "s1"),
                     "last": 0,
                     "limits": LIMITS,
+                    "release": VERSION,
                     "revision": wire.REVISION,
                 }
                 answer: Answer | None = ("ok", body, None)

@@ -18,7 +18,7 @@ PROGRAM = """
 import asyncio, sys
 import penstock
 from penstock.cli.main import run
-from penstock.client import contexts
+from penstock.client.login import contexts
 from penstock.client.jobs.outcomes import JobOutcome
 
 endpoint, queue, by_ssh = sys.argv[1:]

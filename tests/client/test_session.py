@@ -171,16 +171,6 @@ def test_the_wait_of_a_parked_request_is_ended_and_does_not_begin_anew_on_the_ne
     assert wire.parse_request(frames) == ("pull", -1, {"wait_ms": 0}, None)
 
 
-def test_an_older_daemon_is_asked_again_to_end_a_wait(script: Script) -> None:
-    script.session.revision = 4
-    request = script.ask("pull", wait_ms=1000)
-    script.session.sends.clear()
-    script.session.end_wait(request, script.now_ms)
-    (frames,) = script.session.sends
-    again = wire.parse_request(frames)
-    assert (again.op, again.sequence, again.args["wait_ms"]) == ("pull", -1, 0)
-
-
 def test_an_answer_ends_its_request(script: Script) -> None:
     request = script.ask("describe")
     script.answer(-1, name="q")

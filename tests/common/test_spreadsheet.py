@@ -54,6 +54,13 @@ def test_columns_come_from_all_rows() -> None:
     assert rows == [["id", "x", "y"], ["a/1", "1", ""], ["a/2", "", 'two\n"lines"']]
 
 
+def test_rows_without_ordinary_columns_stay_under_their_header():
+    with Spreadsheet() as sheet:
+        sheet.add({}, {"status": "dead"})
+        sheet.add({}, {"status": "done", "result": 4})
+        assert b"".join(sheet.lines()).decode("utf-8-sig") == "status,result\r\ndead,\r\ndone,4\r\n"
+
+
 def test_a_long_line_of_numbers_is_examined_in_linear_time() -> None:
     text = "0.5 " * 7_000 + "done"  # A pattern that backtracks would take hours, and the test would be stopped.
     assert to_cell(text) == text

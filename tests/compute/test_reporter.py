@@ -32,6 +32,21 @@ def test_a_pool_is_listed_again_after_a_fail_over() -> None:
         reporter.stop()
 
 
+@pytest.mark.slow
+def test_a_pool_reports_to_a_new_primary_at_once(monkeypatch):
+    monkeypatch.setattr("penstock.compute.pool.reporter.REPORT_INTERVAL_S", 3_600)
+    with Broker(3) as broker:
+        client = broker.connect()
+        state = make_initial_state(plan_of(PoolConfig(endpoint="", queue="work", tasks="sample_tasks", mpi=False)))
+        pool_client = broker.connect()
+        reporter = PoolReporter(pool_client, state)
+        wait_until(client.pools, "the first report")
+        broker.crash()
+        pool_client.list_queues()
+        assert wait_until(client.pools, "the report to the new primary")[0].pid == os.getpid()
+        reporter.stop()
+
+
 def test_every_report_has_the_release() -> None:
     info = PoolInfo("n1", 7, "pool", "ready", ("work",), 1, 0, 0, 0, 0, "tasks", 0)
     assert next(report_pool(info)).args["release"] == VERSION

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 from kit.waiting import wait_for_log, wait_until
-from upgrade.old_release import THIRD, OldRelease, unpack_release
+from upgrade.old_release import LAST, OldRelease, unpack_release
 
 from faults.disk import fill_at_once, small_disk
 from faults.machines import OWN_LINES, Machine
@@ -57,10 +57,8 @@ class Company:
         earlier = shlex.join(old.program)
         self.client.ok(f"{earlier} init cluster --nodes n1,n2,n3")
         logs = {}
-        for node, machine in self.at.items():
+        for node in self.at:
             self._copy_folder(node)
-            file = machine.home / "daemon.toml"  # by its own name, a node of that release listens on loopback
-            file.write_text(file.read_text().replace(f"//n{node}:", f"//{machine.address}:"))
             logs[node] = self._serve(node, earlier)
         (founder,) = wait_until(
             lambda: [self.at[node] for node, log in logs.items() if "the first user is admin" in log.read_text()],
@@ -137,7 +135,7 @@ class Company:
 
 @pytest.fixture
 def company(short: Path, tmp_path: Path) -> Iterator[Company]:
-    old = unpack_release(tmp_path, THIRD)  # It has an older protocol, so the upgrade has to raise the protocol.
+    old = unpack_release(tmp_path, LAST)
     with Hosts(short) as hosts, contextlib.ExitStack() as stack:
         yield Company(hosts, stack, old)
         for log in sorted(short.glob("*/*.log")):

@@ -7,6 +7,7 @@ from typing import NamedTuple
 from kit.world import Client, World
 from penstock.protocol import wire
 from penstock.protocol.bundles import pool_client_name
+from penstock.protocol.version import VERSION
 
 REPORT_MS = 2_000
 
@@ -81,7 +82,7 @@ class Lab:
     def report(self, host, queues=("q",), name="p"):
         busy, about = len(self._running[host]), dict.fromkeys(("done", "failed", "started_ms", "pid"), 1)
         about |= {"busy": busy, "in_hand": busy, "ranks": self._ranks, "phase": "ready", "tasks": ""}
-        self.pools[host].ask("pool_report", queues=queues, host=host, name=name, **about)
+        self.pools[host].ask("pool_report", queues=queues, host=host, name=name, release=VERSION, **about)
 
     def _step(self):
         if self.world.now_ms >= self._report_ms:

@@ -8,6 +8,7 @@ from penstock.client.session.session import Session, State
 from penstock.common.errors import PenstockError
 from penstock.protocol import wire
 from penstock.protocol.users.addresses import Address
+from penstock.protocol.version import VERSION
 
 A, B, C = "tcp://a:1", "tcp://b:1", "tcp://c:1"
 RETRY_FOR_MS = 25_000
@@ -56,7 +57,8 @@ class Script:
         self.session.connected(self.now_ms)
 
     def greet(self, session: str | None = "s1", last: int = 0, **more: Any) -> None:
-        self.answer(0, **{"session": session, "last": last, "limits": self.limits, "revision": wire.REVISION, **more})
+        versions = {"release": VERSION, "revision": wire.REVISION}
+        self.answer(0, **{"session": session, "last": last, "limits": self.limits, **versions, **more})
 
     def ready(self, session: str = "s1") -> None:
         self.link_up()

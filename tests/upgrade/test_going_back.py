@@ -11,7 +11,7 @@ from penstock.cli.local.processes import PENSTOCK
 from penstock.protocol.version import PROTOCOL, PROTOCOLS
 
 from . import arrays, content, large_values
-from .old_release import FIRST, SEVENTH, SIXTH, unpack_release
+from .old_release import FIRST, LAST, SIXTH, unpack_release
 
 pytestmark = pytest.mark.slow
 
@@ -38,7 +38,7 @@ def test_rule_37_an_earlier_release_names_the_disk_format_that_it_lacks(
 @pytest.mark.long_except("kill")
 @pytest.mark.parametrize("end", [PrivateDaemon.stop, PrivateDaemon.kill])
 def test_a_release_with_the_same_disk_format_goes_on_with_the_data(end, tmp_path):
-    old = unpack_release(tmp_path / "old", SEVENTH)
+    old = unpack_release(tmp_path / "old", LAST)
     with PrivateDaemon(folder=tmp_path / "node") as daemon:
         with penstock.connect(daemon.endpoint) as client:
             for part in (arrays, large_values, content):
@@ -47,7 +47,7 @@ def test_a_release_with_the_same_disk_format_goes_on_with_the_data(end, tmp_path
         daemon.program = old.program
         daemon.start()
         with penstock.connect(daemon.endpoint) as client:
-            assert client.status()["version"] == SEVENTH
+            assert client.status()["version"] == LAST
             arrays.check(client)
             large_values.check(client)
             content.go_on(client)

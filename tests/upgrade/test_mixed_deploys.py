@@ -1,8 +1,4 @@
-"""Deploys lose no job in a cluster that mixes nodes and pools of 0.9.0 with the working tree, whichever node leads.
-
-A job that does not fit all pools is submitted through its task, because a pool or a primary of 0.9.0 still kills such a
-job if it was submitted by name.
-"""
+"""Deploys lose no job in a cluster that mixes nodes and pools of the last release with the working tree."""
 
 import os
 import subprocess
@@ -17,7 +13,7 @@ from kit.waiting import wait_for_log, wait_until
 import penstock
 from penstock.cli.local.processes import PENSTOCK, stop
 
-from .old_release import NINTH, unpack_release
+from .old_release import LAST, unpack_release
 from .test_rolling import MixedCluster
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
@@ -147,7 +143,7 @@ class Site:
 
 @pytest.fixture
 def site(tmp_path):
-    old = unpack_release(tmp_path, NINTH)
+    old = unpack_release(tmp_path, LAST)
     with (
         a_folder() as folder,
         MixedCluster(folder, old) as cluster,
@@ -155,7 +151,7 @@ def site(tmp_path):
         ExitStack() as stack,
     ):
         site = Site(cluster, client, tmp_path, stack)
-        site.start_pool("ninth", old.program, OLD)
+        site.start_pool("last", old.program, OLD)
         yield site
 
 
@@ -194,16 +190,14 @@ def test_a_restart_survives_failovers_in_both_directions(site, leader):
     site.submit(NEW, OLD, NEW)
     if leader == "old":
         site.fail_over_to_new_release()
-    # The command may give up, because a primary of 0.9.0 cannot restart the second pool.
-    assert command.wait(LIMIT_S) in (0, 1), log.read_text()
+    assert command.wait(LIMIT_S) == 0, log.read_text()
     assert "Traceback" not in log.read_text()
 
     wait_until(lambda: len(site.list_ready_pools()) == 3, "all pools have reported to the new primary")
     site.submit(OLD, NEW)
     command, log = site.start("operator", PENSTOCK, "pool restart")
-    assert command.wait(LIMIT_S) == 1, log.read_text()
-    assert any("warning" in line and "ninth" in line for line in log.read_text().splitlines()), log.read_text()
+    assert command.wait(LIMIT_S) == 0, log.read_text()
     codes = site.list_ready_pools()
-    assert codes["ninth"] == old_code != codes["first"] == codes["second"]
+    assert codes["last"] == old_code != codes["first"] == codes["second"]
     site.submit(NEW, OLD)
     site.check_jobs()

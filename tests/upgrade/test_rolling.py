@@ -1,4 +1,4 @@
-"""A cluster of an earlier release is upgraded node by node, and loses nothing; nor does the way back."""
+"""A cluster of the last release is upgraded node by node, and loses nothing; nor does the way back."""
 
 import json
 import subprocess
@@ -122,7 +122,7 @@ def test_a_cluster_of_two_releases_survives_the_death_of_each_primary(cluster: M
     cluster.alike()
 
 
-@pytest.mark.long_except(LAST)
+@pytest.mark.parametrize("old", [LAST], indirect=True)
 def test_a_cluster_is_upgraded_node_by_node_under_load(
     cluster: MixedCluster, old: OldRelease, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -95,17 +95,20 @@ def test_a_bundle_is_verified_by_its_digest_and_has_a_size_limit(broker, monkeyp
     client = broker.connect()
     sender = program.Program(client._connection, "q", program.BundleSettings())
     bundle = Bundle({"model": Source("/model.py", b"RATE = 2")})
-    reference = reference_in(client._run(sender.store(bundle, True)))
+    stored_header = client._run(sender.store(bundle, True))
+    reference = reference_in(stored_header)
     origin = JobOrigin(broker.endpoints)
-    assert bundles.fetch_bundle(origin, reference) == bundle
+    client.create_queue("q")
+
+    def submit(header):
+        job = client._run(client._submit_one(JobSpec("q", None, {}, header), b"\x80"))
+        return JobMetadata("q", job.offset, 1, header)
+
+    assert bundles.fetch_bundle(origin, reference, submit(stored_header)) == bundle
     forged = reference._replace(digest="0" * 32)
     client._run(sender.code_store.add(forged.digest, bundle.pack(), is_code=True))
-    client.create_queue("q")
-    header = sender.add_value_ids({}, [forged.digest])
-    job = client._run(client._submit_one(JobSpec("q", None, {}, header), b"\x80"))
-    for named_by in (None, JobMetadata("q", job.offset, 1, header)):
-        with pytest.raises(penstock.InvalidArgument, match="does not match its digest"):
-            bundles.fetch_bundle(origin, forged, named_by)
+    with pytest.raises(penstock.InvalidArgument, match="does not match its digest"):
+        bundles.fetch_bundle(origin, forged, submit(sender.add_value_ids({}, [forged.digest])))
     origin.close()
     monkeypatch.setattr(program, "BUNDLE_BYTES_MAX", 50)
     with pytest.raises(penstock.TooLarge, match="a bundle may have"):

@@ -20,6 +20,7 @@ from sim.planting import planted
 
 import penstock
 from penstock.testing.simulation import connection, world
+from penstock.testing.simulation.simulate import silence_output
 
 from ..jobs import run as job_run
 from ..jobs.history import History
@@ -27,7 +28,6 @@ from ..jobs.plan import NEWCOMER
 from ..services import run as service_run
 from ..services.laws import forwarded
 from ..services.plan import FAULTS, INPUTS
-from ..services.simulator import silence_output
 from ..stage import Setup, Stage
 from .comparison import (
     FAILED_BATCH,
@@ -121,12 +121,6 @@ def simulate_broker(broker: Release) -> None:
     network, nodes = import_from(WORKING_TREE, "testing.simulation.network"), import_from(broker, "testing.nodes")
     network.Nodes, network.Limits, world.Network = nodes.Nodes, nodes.Limits, network.Network
     connection.FaultPoints = import_from(WORKING_TREE, "testing.simulation.connection").FaultPoints
-
-    # Releases up to 0.9.0 have other names for these parts.
-    connection.Calls = connection.FaultPoints
-    connection.Calls.undisturbed = connection.FaultPoints.suppress_faults
-    if not hasattr(nodes.Nodes, "on_disconnect"):
-        nodes.Nodes.on_disconnect = nodes.Nodes.disconnected
 
 
 def play_safely(play, parent: Path, plan) -> tuple[int, Outcome | str]:

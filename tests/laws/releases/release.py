@@ -8,24 +8,8 @@ from typing import NamedTuple
 
 from upgrade.old_release import RELEASES, ROOT, OldRelease
 
-from .comparison import FAILED_BATCH, FAILED_LIST, LOSS, MISSING_QUEUE, SHARED_OUTAGE
-
-# For each version, the choices that it has introduced, and what programs did before.
-INTRODUCED = {
-    (0, 8, 0): {
-        ("returns", "array"): "list",
-        ("receive", "run"): "loop",
-        ("receive", "run_workers"): "workers",
-        ("send", "json"): "send",
-        ("receipt", "result"): "wait",
-        ("bad", "reject_error"): "reject",
-    },
-    (0, 9, 0): {("marker", "transaction"): "none", ("marker", "submit"): "none", ("put_off", True): False},
-    (0, 10, 0): {
-        **{("deploy", change): "none" for change in ("added", "renamed", "removed", "broken")},
-        **{("notes", client): "none" for client in ("own_client", "service_client")},
-    },
-}
+# For each version since the last release, the (part, choice) pairs that it introduces, and what programs did before.
+INTRODUCED: dict[tuple[int, ...], dict[tuple[str, object], object]] = {}
 
 
 class Intention(NamedTuple):
@@ -35,21 +19,8 @@ class Intention(NamedTuple):
     ceiling: float
 
 
-LARGER_BATCHES = "batches grow sooner, so a failed call holds more jobs (decision 67)"
-NO_DROPS = "a service no longer gets past a refusal by dropping its outputs (decision 63)"
-NAMED_QUEUE = "a handler's NotFound counts, since its message may name the queue (decision 63)"
-FAIR_LEASES = "a fast queue no longer waits behind the leased jobs of a slow queue, so it goes on during an outage"
 # For each version, what its pools and clients do worse on purpose. Each entry needs an upgrade note in the changelog.
-INTENDED = {
-    (0, 8, 0): {
-        f"reruns {FAILED_BATCH}": Intention(LARGER_BATCHES, 2),
-        f"reruns {FAILED_LIST}": Intention(LARGER_BATCHES, 2),
-        f"failures {FAILED_LIST}": Intention(LARGER_BATCHES, 0.25),
-        f"reruns {LOSS}": Intention(NO_DROPS, 1),
-        f"failures {MISSING_QUEUE}": Intention(NAMED_QUEUE, 0.25),
-    },
-    (0, 9, 0): {f"reruns {SHARED_OUTAGE}": Intention(FAIR_LEASES, 0.25)},
-}
+INTENDED: dict[tuple[int, ...], dict[str, Intention]] = {}
 
 
 class Release(NamedTuple):
@@ -68,7 +39,7 @@ def unpack(revision: str, directory: Path) -> Release:
     command = ["git", "rev-parse", "--verify", "--quiet", f"{RELEASES.get(revision, revision)}^{{commit}}"]
     commit = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False).stdout.strip()
     if not commit:
-        raise ValueError(f"this checkout has no revision {revision}; name a commit or a release, such as 0.7.0")
+        raise ValueError(f"this checkout has no revision {revision}; name a commit or a release, such as 0.10.0")
     path, python = OldRelease(directory, commit).path, directory / "python"
     python.write_text(
         f"#!/bin/sh\nexport PYTHONPATH={shlex.quote(str(path))}${{PYTHONPATH:+:$PYTHONPATH}}\n"

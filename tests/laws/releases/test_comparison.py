@@ -7,7 +7,7 @@ from laws.jobs.plan import draw_real
 from laws.jobs.test_laws import Story
 from laws.releases.comparison import FAILED_BATCH, OUTAGE, SHARED_OUTAGE, Fate, Finding, Outcome, find_regressions
 from laws.releases.player import find_troubles
-from laws.releases.release import find_intention
+from laws.releases.release import INTENDED, Intention, find_intention
 
 GOOD, DEAD, TWICE, HIT = Fate(True, 1), Fate(False, 5), Fate(True, 2), Fate(True, 2, FAILED_BATCH)
 
@@ -41,10 +41,15 @@ def test_a_job_that_used_to_die_may_need_more_runs_to_succeed():
     assert find_regressions(rounds(Fate(False, 1), [1], [1], [1]), rounds(TWICE, [1], [1], [1])) == {}
 
 
-def test_a_difference_is_intended_only_against_releases_before_its_own():
-    assert "batches" in find_intention("reruns in a failed batch", (0, 7, 0)).reason
-    assert not find_intention("reruns in a failed batch", (0, 8, 0))
-    assert not find_intention("failures in a failed batch", (0, 7, 0))
+@pytest.fixture
+def intention(monkeypatch):
+    monkeypatch.setitem(INTENDED, (0, 12, 0), {"reruns in a failed batch": Intention("batches grow sooner", 2)})
+
+
+def test_a_difference_is_intended_only_against_releases_before_its_own(intention):
+    assert "batches" in find_intention("reruns in a failed batch", (0, 11, 0)).reason
+    assert not find_intention("reruns in a failed batch", (0, 12, 0))
+    assert not find_intention("failures in a failed batch", (0, 11, 0))
 
 
 @pytest.mark.parametrize(("slow", "troubles"), [(12, {1: SHARED_OUTAGE}), (0, {1: OUTAGE})])
@@ -73,7 +78,7 @@ def test_a_cost_that_timing_explains_is_not_reported(old, new):
 
 
 @pytest.mark.parametrize(("share", "verdict"), [(1, "differs"), (1.01, "FAILED")])
-def test_an_intended_difference_fails_above_its_ceiling(share, verdict):
-    name, version = "reruns in a failed batch", (0, 7, 0)
+def test_an_intended_difference_fails_above_its_ceiling(intention, share, verdict):
+    name, version = "reruns in a failed batch", (0, 11, 0)
     findings = {("all-new", name): Finding("more", share * find_intention(name, version).ceiling)}
     assert report_findings(draw_real(0), findings, version, make_parser().parse_args([])) == verdict

@@ -12,12 +12,15 @@ from pkgutil import resolve_name
 from sim.planting import planted
 
 import penstock
+from penstock.testing.simulation.faults import Faults
+from penstock.testing.simulation.patches import install_patches
+from penstock.testing.simulation.simulate import silence_output
+from penstock.testing.simulation.world import World
 
 from .history import History
 from .laws import SLACK_S, judge
 from .plan import CHOICES, FAULTS, INPUTS, KEYS, NOTE_SIZE_MAX, NOTES, Plan
 from .service import MAX_MESSAGE, BadInput, serve
-from .simulator import Faults, World, install_patches, read_version, silence_output
 from .styles import STYLES, stop_profiling
 
 PATIENCE_S = 200
@@ -78,7 +81,7 @@ def reduced(plan: Plan, law: str, bug: str = "") -> Plan:
 def record(plan: Plan, story: Path | None = None, fault: type[PlannedFault] = PlannedFault) -> History:
     history = History(plan)
     world = ServiceWorld(plan.seed, fault(history), lambda *_: False, story is not None)
-    version = read_version(world.network.primary)
+    version = world.network.primary.surroundings.node_info["version"]
     with install_patches(world), world:
         try:
             world.run_alone("setup", partial(fill, plan))

@@ -6,6 +6,7 @@ Two further hosts serve a queue of their own. One of them stays busy or drained 
 from collections import Counter
 
 from penstock.peers.commands import DrainPools, EndSession, LosePool, NotePool, Pull
+from penstock.protocol.version import VERSION
 
 from ..checks import Broken
 from ..consumers import LATER_MS, Asker, LeaseConsumer, Sender
@@ -42,7 +43,7 @@ class Ash(LeaseConsumer):
             about = dict.fromkeys(("pid", "ranks", "busy", "in_hand", "done", "failed", "started_ms"), 1)
             about |= {"queues": self.queues, "host": self.host, "name": "p", "phase": "ready", "tasks": ""}
             about["runs"] = [(LONELY, "fit")] if LONELY in self.queues else []
-            self.ask("pool_report", about, lambda request: None)
+            self.ask("pool_report", about | {"release": VERSION}, lambda request: None)
         return min(super().act(now_ms), max(self._report_ms, now_ms + 100))
 
     def fails(self, id, failures):

@@ -2,7 +2,6 @@
 
 from penstock.protocol import values
 from penstock.protocol.headers import AFTER, FROM_PARENTS
-from penstock.protocol.incarnations import INCARNATIONS_REVISION
 from penstock.protocol.wire import pack_payload, unpack_payload
 
 from ..clients import Client
@@ -49,8 +48,7 @@ class Recreator(Client):
                     yield from ask("delete", accepts="NotFound", name=name)
                 if self.world.is_ending:
                     return
-                if self.session.revision >= INCARNATIONS_REVISION:
-                    yield from self._story()
+                yield from self._story()
             except Interrupted:
                 continue
 

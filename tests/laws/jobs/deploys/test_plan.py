@@ -4,7 +4,7 @@ import pytest
 
 from laws.jobs.deploys.plan import PARAMETERS, DeployPlan, draw_with_deploy
 from laws.jobs.plan import draw_real
-from laws.releases.release import replace_new_choices
+from laws.releases.release import INTRODUCED, replace_new_choices
 
 
 def test_some_seeds_get_a_deploy_and_all_keep_their_program():
@@ -19,8 +19,9 @@ def test_a_part_of_the_deploy_forces_a_deploy(change):
 
 
 @pytest.mark.parametrize("deploy", PARAMETERS)
-def test_a_comparison_with_a_release_without_deploys_leaves_them_out(deploy):
-    changes = replace_new_choices(draw_with_deploy(0, deploy=deploy), (0, 9, 0))
+def test_a_comparison_leaves_out_a_choice_that_the_other_release_lacks(deploy, monkeypatch):
+    monkeypatch.setitem(INTRODUCED, (0, 12, 0), {("deploy", deploy): "none"})
+    changes = replace_new_choices(draw_with_deploy(0, deploy=deploy), (0, 11, 0))
     assert draw_with_deploy(0, **changes) == draw_real(0)
 
 
