@@ -64,6 +64,7 @@ def test_ranks_auto_uses_all_cores(command: click.Command, monkeypatch: pytest.M
 
 def test_the_overview_names_the_pools() -> None:
     client: Any = SimpleNamespace(pools=lambda: [SimpleNamespace(busy=1, ranks=4, queues=("squares",))])
+    client._connection = SimpleNamespace(session=SimpleNamespace(is_node_old=False))
     overview = status._summarize_status(client, {"role": "primary", "storage": {}, "counters": {"commits": 1}})
     assert overview["pools"] == "1, with 1 of 4 ranks busy, for squares"
     assert "counters" not in overview
