@@ -160,7 +160,7 @@ def list_jobs(
             for row in rows:
                 found_count += 1
                 if found_count <= limit:
-                    yield _make_json_row(row) if options.json else _make_text_row(row, sort is not None)
+                    yield output.jsonable(row) if options.json else _make_text_row(row, sort is not None)
 
         output.print_rows(format_rows(), COLUMNS if sort is None else SORTED_COLUMNS, options.json, spare=SPARE_COLUMNS)
         # The status "failed" means that a job waits for a retry, but the user may have meant dead jobs.
@@ -245,13 +245,6 @@ def _search_all_queues(client: Client, oldest: bool, limit: int, filters: dict[s
     return merge(
         *(rows_of(counts.name) for counts in used_queues), key=lambda row: row.submitted_at or 0.0, reverse=not oldest
     )
-
-
-def _make_json_row(row: JobRow) -> dict[str, Any]:
-    """Return a job's row for --json, plus its `offset`, and its `error` if it has failed."""
-    has_failed = row.status in (JobStatus.FAILED, JobStatus.DEAD)
-    fields: dict[str, Any] = output.jsonable(row)
-    return {**fields, "offset": int(row.id.rpartition("/")[2]), "error": row.reason if has_failed else None}
 
 
 def _make_text_row(row: JobRow, is_sorted: bool = False) -> dict[str, Any]:

@@ -40,7 +40,7 @@ def test_a_detached_pool_works_shows_in_status_and_stops(
         assert (wrong.returncode, "no argument 'asets'" in wrong.stderr) == (2, True)
         (status,) = shell.json("pool", "status", *state)
         assert status["pid"] == started["pid"]
-        assert (status["queue"], status["world"]["helpers"]) == ("forecast", status["processes"]["workers"])
+        assert status["queues"] == ["forecast"]
         (listed,) = shell.json("pool", "list", *state)
         assert [worker["rank"] for worker in listed["workers"]] == [0]
         assert (listed["host"], listed["pid"], listed["queues"]) == (socket.gethostname(), started["pid"], ["forecast"])

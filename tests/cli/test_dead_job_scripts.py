@@ -27,12 +27,12 @@ def ended(shell: Any, queue: str) -> str:
     return queue
 
 
-def test_listed_jobs_have_an_offset_and_their_error(shell: Any, ended: str) -> None:
+def test_listed_jobs_have_their_reason_and_dead_offset(shell: Any, ended: str) -> None:
     rows = shell.json("job", "list", ended, "--oldest")
-    assert [(row["offset"], row["error"], row["dead_offset"]) for row in rows] == [
-        (0, None, None),
-        (1, "OSError: no disk", 0),
-        (2, None, None),
+    assert [(row["id"], row["reason"], row["dead_offset"]) for row in rows] == [
+        (f"{ended}/0", None, None),
+        (f"{ended}/1", "OSError: no disk", 0),
+        (f"{ended}/2", None, None),
     ]
 
 
