@@ -22,11 +22,7 @@ def lazy_names(
     def get(name: str) -> Any:
         """Import a listed name or a submodule of the package, and return it. Raises AttributeError for other names."""
         if name in module_by_name:
-            source_module = import_module(module_by_name[name], package)
-            if hasattr(source_module, name):
-                value = getattr(source_module, name)
-            else:  # The name is a submodule of `source_module` that has not been imported yet.
-                value = import_module(f".{name}", source_module.__name__)
+            value = getattr(import_module(module_by_name[name], package), name)
         elif is_package and name.isidentifier() and not name.startswith("_") and find_spec(f"{package}.{name}"):
             value = import_module(f".{name}", package)
         else:

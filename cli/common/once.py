@@ -1,6 +1,6 @@
 """Helpers for bulk commands that can fail partway. They report what was stored and how to continue."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
 
@@ -20,15 +20,12 @@ once_option = click.option(
 
 
 @contextmanager
-def report_stored_lines(
-    once: str | None, line_of: Callable[[int], int] = lambda count: count, before_tail: str = ""
-) -> Iterator[None]:
+def report_stored_lines(once: str | None, before_tail: str = "") -> Iterator[None]:
     """If sending the lines of stdin fails, add a hint that says up to which line they were stored.
 
     With `once` (the --once id), the hint is to repeat the command instead. InvalidArgument gets no hint.
 
-    `line_of` maps a message count to the line number of the last message. `before_tail` is a shell pipeline that
-    converts the input to an encoding that `tail` understands.
+    `before_tail` is a shell pipeline that converts the input to an encoding that `tail` understands.
     """
     try:
         yield
@@ -36,10 +33,9 @@ def report_stored_lines(
         raise
     except PenstockError as error:
         if error.stored:
-            line = line_of(error.stored)
-            summary = f"lines 1 to {line} are stored"
+            summary = f"lines 1 to {error.stored} are stored"
             summary += ", and perhaps more" if isinstance(error, UNKNOWN_OUTCOME_ERRORS) and once is None else ""
-            add_continue_hint(error, once, f"{summary}: continue with `{before_tail}tail -n +{line + 1}`")
+            add_continue_hint(error, once, f"{summary}: continue with `{before_tail}tail -n +{error.stored + 1}`")
         elif once is not None:
             add_continue_hint(error, once, "")
         raise

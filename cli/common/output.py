@@ -114,10 +114,9 @@ def print_body(body: bytes) -> None:
         sys.stdout.buffer.write(body + b"\n")
 
 
-def print_text(text: str, err: bool = False) -> None:
+def print_text(text: str) -> None:
     """Print text without adding a newline. A terminal gets no control characters."""
-    safe_text = visible(text) if (sys.stderr if err else sys.stdout).isatty() else text
-    click.echo(safe_text, nl=False, err=err)
+    click.echo(visible(text) if sys.stdout.isatty() else text, nl=False)
 
 
 def print_note(line: str) -> None:

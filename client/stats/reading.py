@@ -79,7 +79,7 @@ def read_jobs(queue: str, spans: Sequence[Span], on_part: Callable[[Part], None]
             while first < end:
                 body = yield from ask("job_runs", queue=queue, offset=first, count=end - first)
                 # `saved` tells how long each attempt had run when it last saved its work.
-                saved = {(offset, attempt): time_us for offset, attempt, time_us in body.get("saved", ())}
+                saved = {(offset, attempt): time_us for offset, attempt, time_us in body["saved"]}
                 for part in [_part_of(row, generation, saved) for row in body["jobs"]]:
                     if part.status == JobStatus.UNKNOWN:
                         raise NotFound(f"job {queue}/{part.first} does not exist", f"see `penstock job list {queue}`")

@@ -1,8 +1,8 @@
 """Describes the types in a saved value, which has no annotation from which it could be rebuilt.
 
 A *shape* is None for a plain value. Otherwise it is the name of the value's class and the shapes of its parts. If all
-parts have the same shape, it is listed once. A job saves its shapes as one more value, so that older readers find the
-plain values. Names are looked up only among the classes that the process has, because importing a module runs its code.
+parts have the same shape, it is listed once. A job saves its shapes as one more value, so the saved values themselves
+stay plain. Names are looked up only among the classes that the process has, because importing a module runs its code.
 """
 
 import logging

@@ -36,16 +36,11 @@ class Text(str):
 
 
 def strip_apostrophe(text: str) -> str | None:
-    """Return the string that `to_cell` has prefixed with an apostrophe to give `text`, or None if there is none."""
+    """Return the string that `_convert_cell` has prefixed with an apostrophe to give `text`, or else None."""
     return text[1:] if text[:1] == "'" and MISREAD.fullmatch(text, 1) else None
 
 
-def to_cell(value: Any) -> str | int | float:
-    """Convert a value to the contents of a cell. Lists and dictionaries become JSON strings."""
-    return _convert_cell(value)[0]
-
-
-def _convert_cell(value: Any, warnings: set[str] | None = None) -> tuple[str | int | float, bool]:
+def _convert_cell(value: Any, warnings: set[str]) -> tuple[str | int | float, bool]:
     """Return the contents of the cell for `value`, and whether they were shortened.
 
     Numbers that a spreadsheet can hold exactly stay numbers. Other values become strings, with a leading apostrophe if

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from penstock.common.spreadsheets.csv_writer import CELL_MAX, Spreadsheet, to_cell
+from penstock.common.spreadsheets.csv_writer import CELL_MAX, Spreadsheet, _convert_cell
 from penstock.common.text.json_values import jsonable
 from penstock.protocol.job_status import kind_of_error
 
@@ -15,6 +15,10 @@ TAKEN_FOR_SOMETHING_ELSE = [
     "MAR/17", "sept1", "1-Dez", "true", " 007 ", "123456789012345678901", "=a\nb", "9 am",
 ]  # fmt: skip
 PLAIN = ["study/17", "node3", "ValueError: no disk", "a=1", "1st", "marble", "x-1", "", "3 of 4", "truely", "decide"]
+
+
+def to_cell(value: Any) -> str | int | float:
+    return _convert_cell(value, set())[0]
 
 
 @pytest.mark.parametrize("text", TAKEN_FOR_SOMETHING_ELSE)
