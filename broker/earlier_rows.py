@@ -10,6 +10,8 @@ last and have defaults. `tests/upgrade` opens data directories of all releases.
 from collections.abc import Mapping, Sequence
 from typing import Any
 
+from ..protocol.headers import ATTEMPT, FAILURES
+
 Fields = Sequence[Any]
 
 
@@ -68,6 +70,12 @@ def read_acked_ranges(outcomes: Fields) -> tuple[bytes, bytes]:
     """Return the packed ranges of acked jobs from a queue's row. Until 0.2.0 they were not stored."""
     packed: tuple[bytes, bytes] = outcomes[3] if len(outcomes) > 3 else (b"", b"")
     return packed
+
+
+def read_attempt(headers: Mapping[str, Any]) -> int:
+    """Return a dead letter's attempt. Early releases did not store it, and counted every attempt as a failure."""
+    attempt: int = headers.get(ATTEMPT, headers[FAILURES])
+    return attempt
 
 
 def _fill_defaults(fields: Fields, *defaults: Any) -> Fields:

@@ -13,9 +13,10 @@ from typing import NamedTuple
 from ...common.errors import InvalidArgument, NotFound, PenstockError
 from ...peers import commands as cmd
 from ...peers.entry import Entry
-from ...protocol.headers import ATTEMPT, FAILURES, ORIGIN_GROUP, ORIGIN_OFFSET, ORIGIN_QUEUE
+from ...protocol.headers import ORIGIN_GROUP, ORIGIN_OFFSET, ORIGIN_QUEUE
 from ...protocol.job_status import UNFINISHED, JobStatus
 from ...protocol.queue_options import QUEUE
+from ..earlier_rows import read_attempt
 from ..queues.message_ranges import NEVER, READY, Extent, PendingRange, Span
 from ..queues.queue import Queue
 from ..state.job_status import Jobs, job_queue
@@ -239,8 +240,7 @@ def _letters_of_group(state: State, topic: Queue, group: str, limit: int) -> Ite
         if first >= end or not _is_same_message(topic, origin, extent, first):
             continue
 
-        # Earlier releases did not write the attempt header. In those releases every attempt counted as a failure.
-        yield DeadLetters(dead_queue, first, end, origin), headers.get(ATTEMPT, headers[FAILURES])
+        yield DeadLetters(dead_queue, first, end, origin), read_attempt(headers)
         limit -= end - first
         if not limit:
             return

@@ -97,7 +97,7 @@ def _check_parent_queues(state: State, queue: Queue, first: int, batch: _Batch) 
     """Raise NotFound if a queue of the batch's parents was deleted, even if it has been created again."""
     deleted_queues = state.queues.find_deleted_parents(batch.properties, batch.parents)
     if not deleted_queues:
-        deleted_queues = _find_replacing_queues(state, queue, first, batch.parents)
+        deleted_queues = _find_replacing_old_queues(state, queue, first, batch.parents)
 
     for name in deleted_queues:  # Report the first one, if there is any.
         raise NotFound(
@@ -106,7 +106,7 @@ def _check_parent_queues(state: State, queue: Queue, first: int, batch: _Batch) 
         )
 
 
-def _find_replacing_queues(state: State, queue: Queue, offset: int, parents: Any) -> list[str]:
+def _find_replacing_old_queues(state: State, queue: Queue, offset: int, parents: Any) -> list[str]:
     """Return the queues of a finished job's parents that were deleted and created again after its submission.
 
     This covers queues from before protocol 6, which have no incarnation (id) and are recognized by their creation time.
