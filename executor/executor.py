@@ -28,7 +28,6 @@ from ..client.types.checks import check_list
 from ..client.types.guesses import explain_attributes, explain_keywords, list_options, refuse_option
 from ..client.types.message_options import JobOptions
 from ..common.errors import InvalidArgument, PenstockError, shown
-from ..common.lazy_names import lazy_names
 from ..common.moved import keep_stored_names
 from ..common.signatures import read_signature
 from ..common.units import Duration
@@ -46,16 +45,9 @@ from .local.lifetime import take_over
 from .study import study_in
 
 if TYPE_CHECKING:
-    from ..client.client import Client as Client
     from ..client.code.program import BundleSettings
     from .futures.futures import Begun
-    from .futures.futures import JobFuture as JobFuture
-    from .stages import Stage as Stage
     from .submitter import Submitter
-else:  # Programs may import these classes from this module.
-    __getattr__, __dir__ = lazy_names(
-        globals(), {"...client.client": "Client", "..futures.futures": "JobFuture", "..stages": "Stage"}
-    )
 
 
 SEEN_KEYWORDS_MAX = 1_000  # An executor checks at most this many different pairs of a function and its keywords.

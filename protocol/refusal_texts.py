@@ -1,4 +1,4 @@
-"""The broker's error messages and reasons that clients parse. Released programs rely on them, so they must not change.
+"""The broker's error messages and reasons that clients parse. Clients of the last release must still match them.
 
 A client that needs to know something new gets a field for it, and not another text.
 """

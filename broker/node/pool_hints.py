@@ -16,7 +16,7 @@ def describe_for_pool(queue: Queue, pieces: Sequence[Piece]) -> dict[str, Any]:
     `once` lists the jobs that have only a single attempt, and `last` the retries that are on their last attempt. `fair`
     is set for a fair queue. Otherwise `priorities` has the priority of each piece, if any piece has one.
     """
-    # This key is sent even if it is empty, so that the pool can tell that the broker reports such jobs.
+    # This key is sent even if it is empty, because pools expect it.
     hints: dict[str, Any] = {"once": [*_find_only_attempts(queue, pieces)]}
     if last_retries := [retry for _, span in pieces if span.failures for retry in _find_last_retries(queue, span)]:
         hints["last"] = last_retries

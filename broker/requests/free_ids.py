@@ -19,8 +19,7 @@ LONG_AGO_MS: Final = 1  # An expiry time in the distant past, which makes a dedu
 def build_free_command(state: State, name: str, ids: Iterable[str]) -> cmd.Restore | None:
     """Return the command that frees the deduplication ids in `ids` whose jobs have finished, or None.
 
-    The command is a `Restore`, which can give an id any expiry time. Raises InvalidArgument if a node is too old to
-    know that command.
+    The command is a `Restore`, which can give an id any expiry time.
     """
     queue = state.queues.get(name)
     if queue is None or queue.kind != QUEUE:

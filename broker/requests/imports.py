@@ -140,7 +140,7 @@ def _build_stored_messages(
         # `position` is the index of the batch's first message in the payload.
         size = sum(map(len, bodies[position : position + count]))
         batch_headers = headers and headers[position : position + count]
-        keys, kinds = keys_and_kinds(state, queue, batch_headers)
+        keys, kinds = keys_and_kinds(queue, batch_headers)
         # Keep the row's other fields, replace its properties with the checked ones, and append the computed fields.
         messages.append(cmd.StoredMessages._make((*row[:-1], checked_properties, size, keys, kinds)))
         position += count

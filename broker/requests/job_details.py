@@ -335,7 +335,7 @@ def _describe_message(message: Message) -> dict[str, Any]:
     body = message.body
     header = unpackb(message.headers, strict_map_key=False) or {}
     properties = message.properties or {}
-    header.pop(SCHEDULED, None)  # Clients before 0.10.0 would show it as a header of the user.
+    header.pop(SCHEDULED, None)  # The reply has this header in its field `scheduled` instead.
     # The body is left out if it is too large, or if it is a stub, which only refers to large values. Incarnations tell
     # the queues of the job's parents from later queues with the same names.
     return {

@@ -17,7 +17,6 @@ from ...protocol.headers import pool_option, without_suffix
 from ...protocol.job_needs import JobKind, Room, kind_of
 from ...protocol.job_status import IN_HAND, UNFINISHED, JobStatus, status_in
 from ...protocol.pythons import format_python, python_of_task
-from ...protocol.version import TASKS_PROTOCOL
 from ..commands.endings import holder_of
 from ..commands.retries import is_isolated
 from ..queues.job_records import INTERRUPTED
@@ -391,7 +390,7 @@ def _explain_blockers(
         yield _reason("key", f"{queue.name}/{owner}, which has the same key {key!r}, is not done")
 
     # A fresh job has never been delivered. The queue is jammed if too many messages wait for their keys.
-    if group.keys is not None and group.is_fresh(offset) and group.is_jammed(state.protocol >= TASKS_PROTOCOL):
+    if group.keys is not None and group.is_fresh(offset) and group.is_jammed(joins_blocked=True):
         busiest = group.keys.busiest()
         key_text = (
             f"{busiest!r}, behind {queue.name}/{group.keys.owner_of(busiest)}" if consumers.may_read else "another key"

@@ -13,7 +13,6 @@ from ...protocol.access import SEE
 from ...protocol.limits import ANSWER_BYTES, ITEMS_MAX, RANGES_MAX
 from ...protocol.operations import OFFSET
 from ...protocol.queue_options import QUEUE, TABLE
-from ...protocol.version import TASKS_PROTOCOL
 from ..commands.delivery import RANGE_WORK
 from ..commands.schedules import schedule_of
 from ..commands.topics import start_offset, topic_of
@@ -83,7 +82,7 @@ def describe(state: State, args: Args, now_ms: int, payload: PayloadReader, call
             info |= tenants_info(state, queue, now_ms)
         if queue.options.ordered_by:
             for queue_group in queue.groups.values():
-                if queue_group.keys is not None and queue_group.is_jammed(state.protocol >= TASKS_PROTOCOL):
+                if queue_group.keys is not None and queue_group.is_jammed(joins_blocked=True):
                     info["blocking_key"] = queue_group.keys.busiest()
     # A queue also gets the statistics on its jobs, which a topic does not have.
     return ReadResult(info | state.job_figures.of(queue.id).info() if queue.kind == QUEUE else info)

@@ -167,7 +167,7 @@ def _fetch(job: Job[Any]) -> tuple[Mapping[str, Any], bytes, dict[str, Any]]:
     (body,), headers = wire.unpack_payload(reply.data)
     sent_headers = (headers or [None])[0] or {}
     job_headers = {name: value for name, value in sent_headers.items() if name != REUSE}
-    job_headers[TENANT] = reply.body.get("tenant") or reply.body.get("properties", {}).get("tenant")
+    job_headers[TENANT] = reply.body["tenant"]
     if "scheduled" in reply.body:
         job_headers[SCHEDULED] = reply.body["scheduled"]
     # PARENT_QUEUES tells which of the queues that have had the same name the job's parents belong to.

@@ -369,13 +369,8 @@ class KeepingPrefetcher(Prefetcher):
                 ):
                     deliveries.append(delivery)
 
-        # Offsets repeat between queues, so keep only the deliveries of the same queue that are not lost. If the reply
-        # names no queue, every delivery matches.
-        return [
-            candidate
-            for candidate in deliveries
-            if candidate.queue == body.get("queue", candidate.queue) and not candidate.lost_reason
-        ]
+        # Offsets repeat between queues, so keep only the deliveries of the same queue that are not lost.
+        return [delivery for delivery in deliveries if delivery.queue == body["queue"] and not delivery.lost_reason]
 
 
 class PoolConsumer(Consumer):

@@ -179,7 +179,7 @@ def make_temporary_directory() -> tempfile.TemporaryDirectory[str]:
 def ensure_state_directory(directory: Path | None) -> Path:
     """Return the directory of the state files, and create it if it is missing.
 
-    Raises PermissionDenied if another user owns it, because `stop_pool` sends signals to the pids in its files.
+    Raises PermissionDenied if another user owns it, because `pool stop` sends signals to the pids in its files.
     """
     directory = directory or default_directory()
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -353,17 +353,12 @@ def _find_pool(name_or_pid: str | int, state_dir: Path | None = None) -> tuple[P
     return matches[0]
 
 
-def stop_pool(name_or_pid: str | int, state_dir: Path | None = None, timeout_s: float = 20.0) -> PoolState:
-    """Ask a pool to stop gracefully, wait until it exits, and return its last state.
+def stop_and_count(name_or_pid: str | int, state_dir: Path | None, timeout_s: float) -> tuple[PoolState, int]:
+    """Ask a pool to stop gracefully, wait until it exits, and return its last state and its number of interrupted jobs.
 
     Raises NotFound if there is no such pool, InvalidArgument if several pools have this name, and Timeout if the pool
     has not exited after `timeout_s`.
     """
-    return stop_and_count(name_or_pid, state_dir, timeout_s)[0]
-
-
-def stop_and_count(name_or_pid: str | int, state_dir: Path | None, timeout_s: float) -> tuple[PoolState, int]:
-    """Like `stop_pool`, but also return the number of interrupted jobs."""
     path, pool = _find_pool(name_or_pid, state_dir)
 
     def has_exited() -> bool:

@@ -43,7 +43,7 @@ from penstock.client import Client, Job
 from penstock.common.errors import InvalidArgument, JobCancelled, JobFailed, PenstockError
 from penstock.compute.pool.config import PoolConfig, PoolPlan, plan_of
 from penstock.compute.pool.pool import PoolProcess
-from penstock.compute.pool.registry import PoolState, pool_status, stop_pool
+from penstock.compute.pool.registry import PoolState, pool_status, stop_and_count
 
 pytestmark = [pytest.mark.mpi, pytest.mark.slow]
 Spawn = Callable[..., PoolProcess]
@@ -285,7 +285,7 @@ def test_a_clean_stop_gives_back_what_has_not_begun(
     eventually(lambda: client.describe("work").leased, "a lease")
     assert [each.pid for each in pool_status(tmp_path)] == [pool.pid]
     processes = family(pool_status(tmp_path)[0])
-    stop_pool("mine", tmp_path)
+    stop_and_count("mine", tmp_path, timeout_s=20)
     eventually(lambda: pool.poll() is not None, "the exit code")  # its last threads may end after the first one
     assert pool.poll() == 0
     assert pool_status(tmp_path) == []

@@ -19,7 +19,7 @@ from penstock.compute.pool.registry import (
     ensure_state_directory,
     pool_status,
     scale_pool,
-    stop_pool,
+    stop_and_count,
 )
 from penstock.compute.process.process_table import started_ticks
 
@@ -112,7 +112,7 @@ def test_a_state_file_of_the_last_release_may_lack_the_handlers(tmp_path: Path) 
 
 def test_stopping_ends_the_process_of_that_name(tmp_path: Path, sleeper: subprocess.Popen[bytes]) -> None:
     StateFile(tmp_path, sleeper.pid).write(state_of(sleeper.pid, "mine"))
-    ended = stop_pool("mine", tmp_path)
+    ended, _ = stop_and_count("mine", tmp_path, timeout_s=20)
     assert (ended.pid, ended.phase) == (sleeper.pid, "ended")
     assert sleeper.wait() == -signal.SIGTERM
 
@@ -120,15 +120,15 @@ def test_stopping_ends_the_process_of_that_name(tmp_path: Path, sleeper: subproc
 def test_stopping_a_pool_that_is_not_there_names_those_that_are(tmp_path: Path) -> None:
     StateFile(tmp_path, os.getpid()).write(state_of(os.getpid(), "other"))
     with pytest.raises(NotFound, match=f"other .pid {os.getpid()}"):
-        stop_pool("mine", tmp_path)
+        stop_and_count("mine", tmp_path, timeout_s=20)
 
 
 def test_a_name_that_two_pools_have_is_refused(tmp_path: Path, sleeper: subprocess.Popen[bytes]) -> None:
     for pid in (os.getpid(), sleeper.pid):
         StateFile(tmp_path, pid).write(state_of(pid))
     with pytest.raises(InvalidArgument, match=str(sleeper.pid)):
-        stop_pool("work", tmp_path)
-    stop_pool(sleeper.pid, tmp_path)
+        stop_and_count("work", tmp_path, timeout_s=20)
+    stop_and_count(sleeper.pid, tmp_path, timeout_s=20)
 
 
 @pytest.mark.slow
@@ -139,7 +139,7 @@ def test_a_pool_that_does_not_end_is_a_timeout(tmp_path: Path) -> None:
         deaf.stdout.readline()
         StateFile(tmp_path, deaf.pid).write(state_of(deaf.pid))
         with pytest.raises(Timeout):
-            stop_pool("work", tmp_path, timeout_s=0.1)
+            stop_and_count("work", tmp_path, timeout_s=0.1)
         deaf.kill()
 
 
