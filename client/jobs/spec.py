@@ -245,7 +245,7 @@ class JobSpec(NamedTuple):
         task = self.task
         if self.task == "" and self.source is not None:  # An empty name means that the task's name is ambiguous.
             raise InvalidArgument(
-                f"there are several tasks called {str(self)!r} for the queue {self.queue!r}",
+                f"there are several tasks called {str(self)!r} in one module, or for the queue {self.queue!r}",
                 'give each of them a name="..." of its own, so that pools can tell them apart',
             )
 

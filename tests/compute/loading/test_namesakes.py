@@ -102,12 +102,21 @@ def test_a_job_of_another_task_is_not_run_by_the_test_broker_or_the_debugger(loa
                 refused.run_here(tasks="accounts")
 
 
-def test_a_task_with_a_bundle_is_refused_if_a_pool_would_find_its_namesake(load, broker):
-    made = load("made", FACTORY.replace("QUEUE", "QUEUE, bundle=True") + "a, b = make(1), make(2)\n")
+@pytest.mark.parametrize("options", ["QUEUE", "f'{QUEUE}{kind}'", "f'{QUEUE}{kind}', name='delete'"])
+def test_a_task_with_a_bundle_is_refused_if_a_pool_would_find_its_namesake(load, broker, options):
+    made = load("made", FACTORY.replace("QUEUE", f"{options}, bundle=True") + "a, b = make(1), make(2)\n")
     with broker.connect() as client:
         assert made.a.submit(client).status() == "queued"
         with pytest.raises(penstock.InvalidArgument, match="several tasks called 'delete'"):
             made.b.submit(client)
+
+
+def test_a_task_with_a_bundle_is_not_hidden_by_its_reloaded_version(load, broker):
+    made = load("made", FACTORY.replace("QUEUE", "QUEUE, bundle=True") + "a = make(1)\n")
+    stale = made.a
+    importlib.reload(made)
+    with broker.connect() as client:
+        assert stale.submit(client).status() == "queued"
 
 
 @pytest.mark.parametrize(
