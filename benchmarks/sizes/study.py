@@ -11,6 +11,7 @@ from typing import Final
 import penstock
 from penstock.cli.local.private_daemon import PrivateDaemon
 from penstock.cli.local.processes import PENSTOCK
+from penstock.client.connection.operations import report_pool
 from penstock.protocol.runs import ALONE, Run
 
 from .loads import NAME, PATIENCE_S, Figures, expect
@@ -44,6 +45,7 @@ def _finish(client: penstock.Client, jobs: int) -> None:
     """Submit and complete jobs, with invented records of about a second each."""
     client.create_queue(NAME)
     client.submit_many(NAME, [{}] * jobs)
+    client._run(report_pool(penstock.PoolInfo("n1", 1, "large", "ready", (NAME,), RANKS, 0, 0, 0, 0, "", 0)))
     random, began_us = Random(0), time.time_ns() // 1000
     with client.consumer(NAME, prefetch=0) as consumer:
         while jobs:

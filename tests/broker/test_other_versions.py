@@ -144,6 +144,7 @@ def test_a_pool_that_never_reports_to_a_new_primary_delays_a_misspelt_job_only_b
     lab.wait(100)
     lab.restart()
     lab.pools.pop("b")
+    lab.report("a")  # A pool reports as soon as it has reconnected.
     assert lab.run([Call("scael")]) <= FIRST_REPORT_MS + 1_000
 
 

@@ -11,6 +11,8 @@ from kit.waiting import wait_until
 
 import penstock
 from penstock.cli.local.private_daemon import PrivateDaemon
+from penstock.client.connection.operations import report_pool
+from penstock.client.types.info import PoolInfo
 from penstock.executor.results.schedule import read_schedule
 from penstock.protocol.bundles import pool_client_name
 from penstock.protocol.headers import SCHEDULED
@@ -274,6 +276,7 @@ def test_rows_of_different_code_get_a_column_and_a_warning(broker, client):
         broker.advance("1h")
         client.schedules.run("s")
         pool = broker.connect(name=pool_client_name("p", "host", 1, version, runs_bundles=False))
+        pool._run(report_pool(PoolInfo("host", 1, "p", "ready", (QUEUE,), 1, 0, 0, 0, 0, "tasks", 0)))
         with pool.consumer(QUEUE, prefetch=0) as consumer:
             consumer.receive(timeout=WAIT_S).complete(1).wait()
     table = read_schedule(client, "s")

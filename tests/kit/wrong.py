@@ -145,6 +145,7 @@ NO_OPTIONS = (
 # Arguments of a right request, where those of their kind would not do: the test's node has these things.
 RIGHT: dict[str, dict[str, Any]] = {
     "create": {"name": "new"},
+    "pool_report": {"release": "0.11.0"},
     "pool_code": {"version": "0123456789"},
     "tasks_declare": {"tasks": [["task", {"priority": 1}]]},
     "group_create": {"group": "new", "start": "latest"},

@@ -144,5 +144,6 @@ def exchange() -> list[str]:
     return lines
 
 
-def test_the_recorded_exchange() -> None:
+def test_the_recorded_exchange(monkeypatch) -> None:
+    monkeypatch.setattr("penstock.broker.node.client_connections.VERSION", "0.11.0")
     assert "\n".join(exchange()) in ARGUMENTS

@@ -157,16 +157,17 @@ def test_a_cluster_is_upgraded_node_by_node_under_load(
 def test_a_cluster_of_the_preview_is_upgraded_while_it_is_stopped(tmp_path: Path) -> None:
     old = unpack_release(tmp_path, PREVIEW)
     with a_folder() as folder, MixedCluster(folder, old) as cluster:
-        with penstock.connect(cluster.endpoint) as client:
-            client.create_queue("kept")
-            jobs = client.submit_many("kept", range(50))
+        script = "import sys, penstock\nwith penstock.connect(sys.argv[1:]) as client:\n"
+        script += "    client.create_queue('kept')\n    client.submit_many('kept', range(50))"
+        command = [sys.executable, "-P", "-c", script, *cluster.endpoint]
+        subprocess.run(command, env={"PYTHONPATH": str(old.path)}, check=True, timeout=60)
         cluster.stop(*NODES)
         for node in NODES:
             cluster.nodes[node].program = PENSTOCK
         cluster.start(*NODES)
         wait_until(lambda: cluster.protocols() == {PROTOCOL}, "all nodes speak the new protocol")
         with penstock.connect(cluster.endpoint) as client:
-            assert client.job_array(jobs.id).statuses() == {"queued": 50}
+            assert client.job_array("kept/0-49").statuses() == {"queued": 50}
         cluster.alike()
 
 
