@@ -32,7 +32,7 @@ from ...common.units import duration_ms, normalize_text, size_bytes
 from ...protocol.kinds import Memory
 from .exit_codes import PipeClosed
 from .other_words import resolve_aliases
-from .output import print_note, warn
+from .output import print_note
 from .placed_arguments import check_order, move_options_to_positions
 from .repeated_options import settle_repeats
 
@@ -348,8 +348,8 @@ class Command(click.Command):
         """Parse the arguments as click does, but accept or explain common mistakes.
 
         Arguments that are written as options are moved to their positions. A --dry-run that another option would take
-        as its value, a --wait in the wrong form, and swapped arguments raise UsageError. A repeated option that loses a
-        value gets a warning.
+        as its value, a --wait in the wrong form, swapped arguments and a repeated option that would lose an input
+        raise UsageError.
         """
         if "--dry-run" in args:
             from .swallowed_words import refuse_swallowed_dry_run  # Imported late to keep startup fast.
@@ -370,11 +370,10 @@ class Command(click.Command):
                 raise
             raise click.UsageError(f"{error.format_message().rstrip('.')}. {hint}", ctx) from error
 
-        # Refuse swapped arguments, and warn of repeated options.
+        # Refuse swapped arguments, and join or refuse repeated options.
         check_order(self, ctx)
-        # `resilient_parsing` is set during shell completion, which must print nothing.
-        for warning in () if ctx.resilient_parsing else settle_repeats(ctx, argv):
-            warn(warning, ctx.params["json"] or (ctx.obj or Options()).json)
+        if not ctx.resilient_parsing:  # It is set during shell completion, which must refuse nothing.
+            settle_repeats(ctx, argv)
         return remaining_args
 
     def invoke(self, ctx: click.Context) -> Any:

@@ -39,9 +39,9 @@ def table_flags(function: Decorated) -> Decorated:
     """Add --from and the options for reading its file to a command. `Source.take` collects their values."""
     return apply_decorators(function, [
         click.option(
-            "--from", "from_file", metavar="FILE",
+            "--from", "from_file", multiple=True, metavar="FILE",
             help="Submit one job for each row of a CSV, TSV, .xlsx or .jsonl file, which may be compressed with gzip. "
-            "Pass - for stdin.",
+            "Pass - for stdin. May be repeated.",
         ),
         click.option("--sheet", metavar="NAME", help="Sheet of the workbook.  [default: the only one with contents]"),
         click.option("--header-line", type=click.IntRange(1), metavar="N", help="Line that names the columns."),
@@ -72,7 +72,7 @@ def open_input(path: str) -> Iterator[BinaryIO]:
 
 
 class Source(NamedTuple):
-    """The file of --from, and the options for reading it."""
+    """A file of --from, and the options for reading it."""
 
     from_file: str
     sheet: str | None
@@ -83,15 +83,26 @@ class Source(NamedTuple):
     as_json: bool
 
     @classmethod
-    def take(cls, values: dict[str, Any], as_json: bool) -> Source | None:
-        """Remove the options from a command's `values`, and return them, or None without --from."""
+    def take(cls, values: dict[str, Any], as_json: bool) -> list[Source]:
+        """Remove the options from a command's `values`, and return a source for each different file of --from."""
         source_options = {name: values.pop(name) for name in cls._fields[:-1]}
-        if source_options["from_file"] is not None:
-            return cls(**source_options, as_json=as_json)
+        if paths := source_options.pop("from_file"):
+            return [cls(path, **source_options, as_json=as_json) for path in dict.fromkeys(paths)]
         if name := next((name for name, value in source_options.items() if value), None):
             flag = "--type" if name == "types" else f"--{name.replace('_', '-')}"
             raise InvalidArgument(f"{flag} is given without --from", "name a spreadsheet, such as --from params.csv")
-        return None
+        return []
+
+    @contextmanager
+    def name_in_errors(self, is_one_of_several: bool) -> Iterator[None]:
+        """Add the file's name to each InvalidArgument that lacks it, if the command reads other files too."""
+        try:
+            yield
+        except InvalidArgument as error:
+            name = "stdin" if self.from_file == "-" else self.from_file
+            if not is_one_of_several or name in error.message:
+                raise
+            raise InvalidArgument(f"{name}: {error.message}", error.hint) from error
 
     def iter_arguments(self, signature: Signature | None, labels: Sequence[str]) -> Iterator[Row]:
         """Yield the arguments of a task for each row, without the columns in `labels`, which become the row's labels.

@@ -184,10 +184,10 @@ def submit(
       penstock job submit work '{"seed": "{index}"}' --array 1-500
       penstock job submit study --from params.csv --tasks study
     """
-    source = Source.take(values, options.json)
-    if source is None and labels:
+    sources = Source.take(values, options.json)
+    if not sources and labels:
         raise InvalidArgument("--label is given without --from", "name a spreadsheet, such as --from params.csv")
-    if source is not None and (array is not None or arguments == "-"):
+    if sources and (array is not None or arguments == "-"):
         raise InvalidArgument("--from is given with --array or -", "give one of them")
 
     # The task is known only with --tasks or for the demo. Its signature is used to check the arguments.
@@ -195,14 +195,12 @@ def submit(
     line_numbers = Numbers("Q")  # The input line of each job, as a compact array of integers.
     with PackedJobs() as packed, PackedJobs() as packed_labels:
         # Read and check all jobs before any is submitted.
-        if source is not None:
-            # The task is None here, because `_read_row_arguments` checks the arguments itself.
-            _pack_jobs(
-                _read_row_arguments(source, arguments, task_object, labels, line_numbers, packed_labels),
-                None,
-                packed,
-                line_numbers,
-            )
+        if sources:
+            for source in sources:
+                rows = _read_row_arguments(source, arguments, task_object, labels, line_numbers, packed_labels)
+                with source.name_in_errors(len(sources) > 1):
+                    # The task is None here, because `_read_row_arguments` checks the arguments itself.
+                    _pack_jobs(rows, None, packed, line_numbers)
         elif array is not None:
             _pack_jobs(
                 _expand_array(parse_json("{}" if arguments is None else arguments, "ARGUMENTS"), array),
@@ -223,12 +221,7 @@ def submit(
         job_options = options_for(len(packed), **values) | packed_labels.as_labels()
         spec = spec_of(queue, task, task_object, job_options)
         # TYPED tells the worker to rebuild the arguments from plain values, using the task's type annotations.
-        if (
-            source is not None
-            and task_object is not None
-            and task_object._signature
-            and task_object._signature.converts
-        ):
+        if sources and task_object is not None and task_object._signature and task_object._signature.converts:
             spec = spec.with_headers({TYPED: True})
 
         if dry_run:
@@ -242,9 +235,10 @@ def submit(
             # Submit the jobs, and then register --max-dead and --notify for them.
             check_notify(client, notify)
             # If submitting fails halfway, the error names the jobs by their lines of input, or by their numbers.
-            with report_partial_submission(
-                options, values["once"], array or line_numbers, LINE if line_numbers else NUMBER
-            ):
+            # A line number would be ambiguous with several files.
+            numbers = range(1, len(packed) + 1) if len(sources) > 1 else array or line_numbers
+            unit = LINE if line_numbers and len(sources) < 2 else NUMBER
+            with report_partial_submission(options, values["once"], numbers, unit):
                 jobs = submit_jobs(client, spec, packed, options)
             limit_dead(client, jobs, max_dead)
             watch_submitted(client, jobs.id, notify)
@@ -253,7 +247,7 @@ def submit(
                 return print_results(client, jobs, options)
 
     # An array or a table gets one id for all its jobs. Otherwise each job's id is printed.
-    print_ids([jobs.id] if array is not None or source is not None else ids_in(jobs.id), options)
+    print_ids([jobs.id] if array is not None or sources else ids_in(jobs.id), options)
     return OK
 
 

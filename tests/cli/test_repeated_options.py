@@ -9,7 +9,7 @@ from penstock.cli.common.options import Command
 from penstock.cli.common.repeated_options import settle_repeats
 from penstock.cli.main import cli
 
-# The last value of these options wins silently. A new option must be listed here, be repeatable, or warn.
+# The last value of these options wins silently. A new option must be listed here, be repeatable, or be refused.
 SETTINGS = """
 address advertise at before cancel-grace cores cpus cwd decimal delay delimiter ends every fair-by first-seed gpus
 grace header-line high host-timeout idle if-exists interval jobs jobs-per-process kills launcher layout lease limit
@@ -19,6 +19,7 @@ max-messages max-nodes max-rows max-value memory memory-per-process messages min
 older-than on-failure ordered-by overflow parent-pid priority ranks rate result-ttl retention retention-bytes
 retention-messages retry-backoff retry-delay retry-delay-max retry-jitter root-path rounds save seconds seeds size
 sort start state-dir tab tenant time time-limit timeout trace-url ttl tz unique user version wait waiting
+context data folder from queue since table until
 """
 
 
@@ -28,35 +29,52 @@ def commands(group):
 
 
 @pytest.mark.slow
-def test_every_option_keeps_all_values_or_warns_or_is_a_setting():
-    silent = set()
+def test_every_option_keeps_all_values_or_is_refused_or_is_a_setting():
+    silent, joined = set(), set()
     for command in commands(cli):
         assert isinstance(command, Command), command
         for option in command.params:
-            if not isinstance(option, click.Option) or option.is_flag:
+            if not isinstance(option, click.Option) or option.is_flag or option.multiple:
                 continue
             ctx, name = click.Context(command), max(option.opts, key=len)
-            assert settle_repeats(ctx, [name, "one", name, "one"]) == []
-            warnings = settle_repeats(ctx, [option.opts[0], "one", f"{name}=two"])
-            if name == "--tasks":
-                assert (warnings, ctx.params) == ([], {"tasks": "one,two"})
-            elif warnings:
-                assert not option.multiple
-                assert warnings == [f"{name} takes one value: using 'two', ignoring 'one'"]
-            elif not option.multiple:
-                silent.add(name[2:])
+            settle_repeats(ctx, [name, "1", name, "1"])
+            assert ctx.params == {}
+            try:
+                settle_repeats(ctx, [option.opts[0], "1", f"{name}=2"])
+            except click.UsageError as error:
+                assert error.message.startswith(f"{name} takes one value, but got 2. Run the command with `{name} 1`")
+                continue
+            assert [*ctx.params.values()] in ([], ["1,2"], [[1, 2]])
+            (joined if ctx.params else silent).add(name[2:])
     assert silent == {*SETTINGS.split()}
+    assert joined == {"array", "cases", "hosts", "nodes", "status", "tasks"}
 
 
 @pytest.mark.slow
-def test_the_last_value_still_wins_and_only_an_input_is_warned_about(here, name, tmp_path):
+def test_a_second_input_is_refused_and_a_second_setting_wins(here, name, tmp_path):
     here.ok("queue", "create", name)
     for each in "ab":
         (tmp_path / each).write_text(each)
-    done = here("--json", "push", name, f"--file={tmp_path}/a", f"--file={tmp_path}/b")
-    assert f"ignoring '{tmp_path}/a'" in json.loads(done.stderr)["warning"]
+    done = here("push", name, f"--file={tmp_path}/a", f"--file={tmp_path}/b")
+    assert (done.returncode, f"again with `--file {tmp_path}/b`" in done.stderr) == (2, True)
+    here.ok("push", name, f"--file={tmp_path}/a")
     done = here("pull", name, "--wait=1s", "--wait=30s")
-    assert (done.stdout.strip(), done.stderr) == ("b", "")
+    assert (done.stdout.strip(), done.stderr) == ("a", "")
+
+
+def test_all_tables_and_ranges_become_jobs(here, name, tmp_path):
+    for file, text in ("a", "x,y\n1,2\n"), ("b", "y,x\n4,3\n"), ("lacking", "x,z\n5,6\n"):
+        (tmp_path / f"{file}.csv").write_text(text)
+    a, b, lacking = (f"--from={tmp_path}/{file}.csv" for file in ("a", "b", "lacking"))
+
+    lines = here.ok("job", "submit", name, "--dry-run", a, b).splitlines()
+    assert [json.loads(line)["arguments"] for line in lines] == [{"x": 1, "y": 2}, {"x": 3, "y": 4}]
+    assert here.ok("job", "run", "--dry-run", a, b, "--", "echo", "{x}", "{y}").splitlines() == ["echo 1 2", "echo 3 4"]
+    ranges = here.ok("job", "run", "--dry-run", "--array=1-2", "--array=7", "--", "echo", "{index}")
+    assert [line.split()[-1] for line in ranges.splitlines()] == ["1", "2", "7"]
+
+    refused = here("job", "run", "--dry-run", a, lacking, "--", "echo", "{x}", "{y}")
+    assert (refused.returncode, "lacking.csv: " in refused.stderr) == (2, True)
 
 
 def test_the_options_of_a_job_s_own_command_are_left_alone(here, name):
