@@ -203,7 +203,8 @@ class CommandFailed(JobFailed):
 
     Attributes:
         exit_code: The exit code. A negative value means that the signal with that number killed the command.
-        stdout: The standard output. Long output is cut down to its beginning and end.
+        stdout: The standard output. Of more than 20,000 bytes, it has the beginning and the end, and `hint` then names
+            the command that prints all of it.
         stderr: The standard error, shortened in the same way.
     """
 

@@ -76,7 +76,7 @@ OPTIONS: Final = (
     Translation("replace -I", "", "write {} for each name, and give --each-line - or --local", RUN),
     Translation("sshlogin sshloginfile -S", "", "run `penstock pool start --allow-commands` on each host", RUN),
     Translation("wrap shell", "", "give a shell as the command: -- sh -c 'LINE'", RUN),
-    Translation("output -o", "", "add --keep-output, and read it with `penstock job result ID --output`", RUN),
+    Translation("output -o", "", "read it with `penstock job result ID --output`", RUN),
     Translation("halt halt_on_error fail_fast", "max_dead", "as in --max-dead 3"),
     Translation("workdir wd chdir -D", "cwd"),
     Translation("export", "env"),

@@ -18,6 +18,7 @@ from ..compute.rank.calling import Calling
 from ..compute.rank.task_caller import HeldResults, TaskCaller, pack_outcomes
 from ..compute.tasks.job_metadata import JobMetadata
 from ..compute.tasks.task import Task
+from ..protocol.limits import LINES_MAX
 
 CONFIRM_S = 30.0
 CULPRITS_SHOWN = 3  # The maximum number of failing jobs that are named in the line about a failed batch call.
@@ -38,7 +39,8 @@ class DirectReporter:
 
     def log(self, index: int, lines: Sequence[str]) -> None:
         with suppress(LeaseLost):
-            self._messages[index].log(*lines).wait(CONFIRM_S)
+            # A job's log keeps only its latest lines, and the broker refuses more than those at once.
+            self._messages[index].log(*lines[-LINES_MAX:]).wait(CONFIRM_S)
 
     def is_cancelled(self, index: int) -> bool:
         if self._client.job(self._messages[index].id).status() == "cancelled":

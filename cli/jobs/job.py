@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from ...common.errors import InvalidArgument, NotFound, Timeout
+from ...common.errors import InvalidArgument, NotFound, PenstockError, Timeout, TooLarge
 from ...protocol.job_status import JobStatus
 from ..common import output
 from ..common.exit_codes import FAILED, OK, exit_code, print_error
@@ -130,11 +130,11 @@ def wait(options: Options, ids: tuple[str, ...], latest: bool) -> int:
         result_code = OK
         reported_ids = set[str]()  # The jobs whose errors have been printed as the cause of a cancellation.
         for array in arrays:
-            row, has_succeeded = (
-                make_outcome_row(next(outcomes_of(array))) if len(array) == 1 else _summarize_array(array)
-            )
+            if len(array) == 1:  # Results are printed by `job result`, not by this command.
+                row, has_succeeded = make_outcome_row(next(outcomes_of(array)), has_result=False)
+            else:
+                row, has_succeeded = _summarize_array(array)
             result_code = result_code if has_succeeded else FAILED
-            row.pop("result", None)  # Results are printed by `job result`, not by this command.
             output.print_rows([row], OUTCOME_COLUMNS, options.json)
             warn_of_mixed_code(array, options)
             if not has_succeeded:
@@ -174,6 +174,9 @@ def result(
     For a range of jobs, prints one result per line. For a job without a result, it prints null, and the error on
     stderr. The exit code is 1 if a job failed, and 6 if a job has not finished yet. JSON has no NaN or infinity, so
     these are printed as the strings "nan", "inf" and "-inf".
+
+    The result of a command has up to 16 MiB of its stdout and of its stderr. For more, the exit code is 7. --output
+    prints any output byte for byte, even that of a failed command.
 
     With --csv, writes one row per job with its status, error, run time in seconds, host, arguments, result, the
     version of the code that ran it, and its pool, rank, start, end, CPU time and peak memory. Failed and unfinished
@@ -246,15 +249,19 @@ def _print_results(jobs: JobArray, options: Options) -> int:
     reported_ids = set[str]()  # The jobs whose errors have been printed as the cause of a cancellation.
     has_pickles = False  # Only the first pickled result gets a warning.
     for outcome in outcomes_of(jobs):
-        output.print_json(outcome.value)
-        has_pickles = has_pickles or warn_if_pickle(outcome.value, options)
+        error: PenstockError | None = outcome.error
+        try:
+            value = outcome.value
+        except TooLarge as size_error:  # The other results must still be printed.
+            value, error = None, size_error
+        output.print_json(value)
+        has_pickles = has_pickles or warn_if_pickle(value, options)
 
-        error = outcome.error
         if error is None:
             continue
         code = code or exit_code(error)
-        if options.json:
-            print_error(error, as_json=True)
+        if options.json or isinstance(error, TooLarge):
+            print_error(error, options.json)
         else:
             output.print_note(f"error: {error.message}")
             print_first_error(outcome, reported_ids)

@@ -1,9 +1,10 @@
 """Prints the output of finished commands, byte for byte and in constant memory.
 
-If an output is long or is not UTF-8, the job's result has only an "excerpt". The pool then saves the whole output as a
-separate value of the job.
+If an output is too long for the job's result or error, or is not UTF-8, these have only an "excerpt". The pool then
+saves the whole output as a separate value of the job.
 """
 
+import base64
 import codecs
 import os
 import shlex
@@ -16,7 +17,7 @@ from typing import TYPE_CHECKING, Any
 import msgpack
 
 from ...client.jobs.commands import WAS_CONFINED, WHOLE_OUTPUT, checksum_excerpt, is_excerpt
-from ...client.types.job_errors import other_host_in
+from ...client.types.job_errors import SHORTENED, other_host_in
 from ...common.errors import CommandFailed, InvalidArgument, NotFound, PenstockError, visible
 from ...protocol import values
 from ...protocol.job_status import UNFINISHED, JobStatus
@@ -28,10 +29,12 @@ from .results import outcomes_of
 if TYPE_CHECKING:
     from ...client import Client, JobArray, JobOutcome
 
+STREAMS = ("stdout", "stderr")
 POLL_INTERVAL_S = 0.2
 AHEAD_MAX = 5_000  # The most jobs whose statuses are read at once.
 SIGNAL_MAX = 64  # The highest number of a signal on Linux.
-NOT_KEPT = "it was not kept, which needs `job run` with --wait or --keep-output"
+NOT_KEPT = "the pool has not stored it: it could not reach the broker in time, or is older than 0.11.0"
+LONG_BYTES = 60_000  # A result of this size counts as a long output.
 CONFINEMENT_HINT = (
     "hint: the command was confined to protect the node's key, so it could not see the broker's data directory or "
     "saved logins, use sudo, or act as an admin"
@@ -119,7 +122,8 @@ class Outputs:
         is not a command.
         """
         error = outcome.error
-        result = outcome.value
+        # `value` refuses a shortened result, whose whole output is fetched below.
+        result = values.unpack(outcome.data or b"") if outcome._is_shortened else outcome.value
         is_cancelled = outcome.status == JobStatus.CANCELLED
         # A failed command has its output in its error instead of its result.
         if isinstance(error, CommandFailed):
@@ -128,13 +132,15 @@ class Outputs:
         elif error is None and not (isinstance(result, dict) and result.keys() >= {"exit_code", "stdout", "stderr"}):
             raise InvalidArgument(f"job {outcome.id} is not a command", "leave out --output")
 
-        is_long = result is not None and any(is_excerpt(result[stream]) for stream in ("stdout", "stderr"))
+        is_long = result is not None and (
+            len(outcome.data or b"") > LONG_BYTES or any(is_excerpt(result[stream]) for stream in STREAMS)
+        )
         is_complete = True
         if self._as_json:
-            _print_as_json(outcome, result, error, is_long)
+            is_complete = self._print_as_json(outcome, result, error)
         elif result is not None:
-            for stream in ("stdout", "stderr"):
-                is_complete &= _print_stream(self._client, outcome.id, stream, result[stream])
+            for stream in STREAMS:
+                is_complete &= self._copy_stream(outcome.id, stream, result[stream], _make_writer(stream))
         if error is not None and not self._as_json:
             self._print_failure(outcome, result, error)
 
@@ -152,6 +158,34 @@ class Outputs:
         if not is_complete and self._first_exit_code == OK:
             self._first_exit_code = FAILED
 
+    def _print_as_json(self, outcome: JobOutcome, result: dict[str, Any] | None, error: PenstockError | None) -> bool:
+        """Print the outcome of a command as one line of JSON. Return False if its output is incomplete."""
+        is_complete = True
+        if result is not None:
+            result.pop(SHORTENED, None)
+            for stream in STREAMS:
+                data = bytearray()
+                is_complete &= self._copy_stream(outcome.id, stream, result[stream], data.extend)
+                try:
+                    result[stream] = data.decode()
+                except UnicodeDecodeError:
+                    # JSON holds only text, so the exact bytes get a field of their own.
+                    result[stream] = data.decode(errors="replace")
+                    result[f"{stream}_base64"] = base64.b64encode(data).decode()
+
+        error_fields = {} if error is None else {"error": error.message}
+        output.print_json({"id": outcome.id, "status": outcome.status, "result": result, **error_fields})
+        return is_complete
+
+    def _copy_stream(self, id: str, stream: str, text: str, write: Callable[[bytes], None]) -> bool:
+        """Pass a command's whole stdout or stderr to `write`. If it is incomplete, print an error and return False."""
+        try:
+            _read_stream(self._client, id, stream, text, write)
+        except PenstockError as error:
+            print_error(NotFound(f"the {stream} of job {id} is incomplete: {error.message}"), self._as_json)
+            return False
+        return True
+
     def _print_failure(self, outcome: JobOutcome, result: dict[str, Any] | None, error: PenstockError) -> None:
         """Say why a job has not succeeded, unless it is the only job and its exit code tells that."""
         if result is None:  # The command has no exit code, for example because the job was cancelled.
@@ -166,63 +200,47 @@ class Outputs:
             output.print_note(f"error: job {outcome.id} exited with code {result['exit_code']}{host_text}")
 
 
-def _print_as_json(
-    outcome: JobOutcome, result: dict[str, Any] | None, error: PenstockError | None, is_long: bool
-) -> None:
-    """Print the outcome of a command as one line of JSON, with a warning if that lacks a part of the output."""
-    error_fields = {} if error is None else {"error": error.message}
-    output.print_json({"id": outcome.id, "status": outcome.status, "result": result, **error_fields})
-    if is_long:
-        output.warn(f"JSON has only an excerpt of the output of job {outcome.id}, decoded as UTF-8", True)
-
-
 def _has_exited_confined(error: CommandFailed) -> bool:
     """Return whether a confined command failed by itself, and not because of a signal or its time limit."""
     is_signalled = error.exit_code < 0 or SIGNALLED < error.exit_code <= SIGNALLED + SIGNAL_MAX
     return not is_signalled and f"exit code {error.exit_code}{WAS_CONFINED}" in error.message
 
 
-def _print_stream(client: Client, id: str, stream: str, text: str) -> bool:
-    """Print the stdout or stderr of a command, given the `text` in its result. Return False if it is incomplete.
+def _read_stream(client: Client, id: str, stream: str, text: str, write: Callable[[bytes], None]) -> None:
+    """Pass the stdout or stderr of a command to `write`, given the `text` in its result.
 
-    If `text` is only an excerpt, fetch the whole output from the broker. If that was not kept, print the excerpt and an
-    error.
+    If `text` is only an excerpt, fetch the whole output from the broker. If that was not kept, pass the excerpt and
+    raise NotFound.
     """
-    write = _make_writer(stream)
     if not is_excerpt(text):
         write(text.encode())
-        return True
+        return
 
     from ...client.connection.operations import fetch_saved_value  # Imported late to keep startup fast.
     from ...client.large import parts
 
     queue, _, offset = id.rpartition("/")
-    try:
-        # The saved value is the pair (checksum of the excerpt, output). If the output was lost, a string with the
-        # reason takes its place. A large value is a "stub": its head, followed by references to the stored output.
-        data = client._run(fetch_saved_value(queue, int(offset), WHOLE_OUTPUT + stream))
-        head, *refs = pieces_of(data) if data is not None and is_stub(data) else [data or b""]
-        assert not isinstance(head, Ref)
-        # A stub's head ends with the 5-byte msgpack header of the output. With nil (0xC0) instead, it can be unpacked.
-        checksum, full_output = msgpack.unpackb(head[:-5] + b"\xc0" if refs else head) if head else (None, None)
-        # With another checksum, this may be the output of an earlier attempt.
-        if checksum != checksum_excerpt(text) or isinstance(full_output, str):
-            write(text.encode())
-            raise NotFound(str(full_output) if checksum == checksum_excerpt(text) else NOT_KEPT)
+    # The saved value is the pair (checksum of the excerpt, output). If the output was lost, a string with the
+    # reason takes its place. A large value is a "stub": its head, followed by references to the stored output.
+    data = client._run(fetch_saved_value(queue, int(offset), WHOLE_OUTPUT + stream))
+    head, *refs = pieces_of(data) if data is not None and is_stub(data) else [data or b""]
+    assert not isinstance(head, Ref)
+    # A stub's head ends with the 5-byte msgpack header of the output. With nil (0xC0) instead, it can be unpacked.
+    checksum, full_output = msgpack.unpackb(head[:-5] + b"\xc0" if refs else head) if head else (None, None)
+    # With another checksum, this may be the output of an earlier attempt.
+    if checksum != checksum_excerpt(text) or isinstance(full_output, str):
+        write(text.encode())
+        raise NotFound(str(full_output) if checksum == checksum_excerpt(text) else NOT_KEPT)
 
-        write(full_output or b"")
-        for ref in refs:
-            assert isinstance(ref, Ref)
-            start = 0
-            while start < ref.size:  # The output is written between requests, because a pipe may block.
-                # The second item of the reply has the next parts of the value.
-                for part in client._run(parts.read_next_parts(queue, int(offset), ref.id, start, ref.size))[1]:
-                    write(part)
-                    start += len(part)
-    except PenstockError as error:
-        output.print_note(f"error: the {stream} of job {id} is incomplete: {error.message}")
-        return False
-    return True
+    write(full_output or b"")
+    for ref in refs:
+        assert isinstance(ref, Ref)
+        start = 0
+        while start < ref.size:  # The output is written between requests, because a pipe may block.
+            # The second item of the reply has the next parts of the value.
+            for part in client._run(parts.read_next_parts(queue, int(offset), ref.id, start, ref.size))[1]:
+                write(part)
+                start += len(part)
 
 
 def _make_writer(stream: str) -> Callable[[bytes], None]:

@@ -3,6 +3,7 @@
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
+from copy import copy
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -62,20 +63,34 @@ def print_results(client: Client, jobs: JobArray, options: Options) -> int:
 
 
 def outcomes_of(jobs: JobArray) -> Iterator[JobOutcome]:
-    """Yield the outcomes in order without logging a warning, because commands report each missing result themselves."""
+    """Yield the outcomes in order without logging a warning, because commands report each missing result themselves.
+
+    A large result is downloaded only at its turn, so that many of them need no more memory than one.
+    """
+    from ...client.jobs.outcomes import explain_cancelled, fetch_large  # Imported late to keep startup fast.
+    from ...protocol.large_values import is_stub
+
     reader = jobs._in_order(None)
+    reader._reading.keeps_stubs = True
     while not reader.over:
-        yield from jobs._run(reader.more())
+        outcomes = jobs._run(reader.more())
+        jobs._run(explain_cancelled(outcomes))
+        for outcome in outcomes:
+            if outcome.data and is_stub(outcome.data):
+                outcome = copy(outcome)  # The page must not keep the downloaded result alive.
+                jobs._run(fetch_large([outcome]))
+            yield outcome
 
 
-def make_outcome_row(outcome: JobOutcome) -> tuple[dict[str, Any], bool]:
+def make_outcome_row(outcome: JobOutcome, has_result: bool = True) -> tuple[dict[str, Any], bool]:
     """Return a row with a finished job's id, status, and result or error, and whether the job succeeded.
 
-    Raise NotFound if the job has no stored outcome.
+    Without `has_result`, the result is not read. Raise NotFound if the job has no stored outcome.
     """
     match error := outcome.error:
         case None:
-            return {"id": outcome.id, "status": outcome.status, "result": outcome.value}, True
+            result = {"result": outcome.value} if has_result else {}
+            return {"id": outcome.id, "status": outcome.status, **result}, True
         case NotFound():
             raise error
         case _:

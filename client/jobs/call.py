@@ -94,7 +94,8 @@ def _call(
     # Fetch the whole result, and then delete the job.
     outcome = JobOutcome.from_answer(queue, offset, request)
     yield from fetch_large([outcome])
-    if outcome.status != JobStatus.DEAD:  # Its dead letter stays, so lists must go on showing the job.
+    # A dead letter stays, so lists must go on showing its job. So does the whole output behind a shortened result.
+    if outcome.status != JobStatus.DEAD and not outcome._is_shortened:
         yield OneWayRequest("job_forget", job_args)
     # If another version of the code has computed the result, reading the result logs a warning.
     yield from other_code.mark(queue, request.body, [outcome])

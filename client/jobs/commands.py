@@ -1,7 +1,6 @@
 """The arguments of jobs that run commands. A pool runs these jobs if it was started with `--allow-commands`."""
 
 import os
-import re
 import zlib
 from collections.abc import Iterable, Mapping
 from pathlib import PureWindowsPath
@@ -9,6 +8,7 @@ from typing import Any, TypedDict
 
 from ...common.errors import InvalidArgument, shown
 from ..types.checks import check_list
+from ..types.job_errors import LEFT_OUT
 
 COMMANDS_QUEUE = "commands"  # the default queue for command jobs and for pools that run them
 # With the name of a stream, this names the saved value that has a command's whole output. That value is a list of the
@@ -16,16 +16,18 @@ COMMANDS_QUEUE = "commands"  # the default queue for command jobs and for pools 
 WHOLE_OUTPUT = "penstock."
 OUTPUT_MAX = 20_000  # the bytes of each stream in the error of a failed command, which may have 64 KiB in all
 WAS_CONFINED = " while it was confined"  # The error of a confined command has these words after the exit code.
-_LEFT_OUT = re.compile(r"\n\.\.\. \d+ bytes left out \.\.\.\n")
 
 
 class CommandResult(TypedDict):
     """The result of a command that exited with code 0.
 
+    A result holds up to 16 MiB of each stream. If the command printed more, reading the result raises `TooLarge`.
+    `penstock job result ID --output` prints that output too, byte for byte.
+
     Attributes:
         exit_code: Always 0. Any other exit code raises `CommandFailed`.
-        stdout: The standard output. Long output is cut down to its first and last 30,000 bytes.
-        stderr: The standard error, shortened in the same way.
+        stdout: The whole standard output, decoded as UTF-8. Other bytes become the replacement character.
+        stderr: The whole standard error, decoded in the same way.
         seconds: How long the command ran.
     """
 
@@ -140,7 +142,7 @@ def describe_other_executable(name: str, submitter_path: str, pool_path: str | N
 
 def is_excerpt(text: str) -> bool:
     """Return whether the output in a command's result may differ from the bytes that the command has written."""
-    return "\ufffd" in text or _LEFT_OUT.search(text) is not None
+    return "\ufffd" in text or LEFT_OUT.search(text) is not None
 
 
 def checksum_excerpt(text: str) -> int:

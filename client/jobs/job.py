@@ -110,7 +110,8 @@ class BaseJob(Handle):
 
     def _result(self, timeout: Duration | None, remove: bool) -> Steps[Any]:
         outcome = yield from self._wait_for_outcome(timeout)
-        if remove and outcome.status != JobStatus.EXPIRED:
+        # Forgetting a command with a shortened result would delete the only copy of its whole output.
+        if remove and outcome.status != JobStatus.EXPIRED and not outcome._is_shortened:
             yield OneWayRequest("job_forget", self._job_args)
         return outcome.result()
 

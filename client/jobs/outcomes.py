@@ -13,7 +13,7 @@ from ..connection.steps import Steps
 from ..large.stubs import read_inline
 from ..session.request import Request
 from ..types.info import ACKED
-from ..types.job_errors import make_job_error
+from ..types.job_errors import SHORTENED_PREFIX, make_job_error, make_shortened_error
 from ..types.job_ids import parse_id
 from . import other_code
 from .first_errors import FirstError, fetch_details, find_failed_parent, find_first_error
@@ -66,10 +66,23 @@ class JobOutcome:
 
     @property
     def value(self) -> Any:
-        """The value that the task returned, or `None` if the job did not succeed."""
+        """The value that the task returned, or `None` if the job did not succeed.
+
+        Raises `TooLarge` if the job is a command that printed more than a result holds.
+        """
         if self._other_code:
             self._warn_of_other_code()
-        return (self._unpack or values.unpack)(self.data) if self.status == _DONE and self.data else None
+        data = self.data
+        if self.status != _DONE or not data:
+            return None
+        if data.startswith(SHORTENED_PREFIX):
+            raise make_shortened_error(self.id, data)
+        return (self._unpack or values.unpack)(data)
+
+    @property
+    def _is_shortened(self) -> bool:
+        """Whether this is the result of a command that printed more than a result holds."""
+        return self.status == _DONE and (self.data or b"").startswith(SHORTENED_PREFIX)
 
     def _warn_of_other_code(self) -> None:
         if self._other_code:

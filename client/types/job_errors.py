@@ -8,12 +8,13 @@ The error of a command has "command", with "exit_code", "stdout" and "stderr", i
 """
 
 import builtins
+import re
 import socket
 import traceback
 from collections.abc import Mapping
 from typing import Any
 
-from ...common.errors import CommandFailed, InvalidArgument, JobFailed
+from ...common.errors import CommandFailed, InvalidArgument, JobFailed, TooLarge
 from ...protocol import values
 from ...protocol.limits import REASON_KEPT_MAX
 from ...protocol.refusal_texts import SHARED_CALL, is_loss
@@ -29,6 +30,11 @@ INITIALIZER_FAILED = "InitializerFailed"
 SAVED_ERROR = "penstock.exception"
 HOST_KEY = "penstock.host"  # Pools name the failing host under this key. An application may use "host" itself.
 _PICKLE = "__penstock_pickle__"  # the attribute in which an exception carries its own pickle
+LEFT_OUT = re.compile(r"\n\.\.\. \d+ bytes left out \.\.\.\n")  # This replaces the middle of a shortened text.
+# If a command's output does not fit into its result, this is the result's first key, and its value says why. The usual
+# four keys follow.
+SHORTENED = "penstock.shortened"
+SHORTENED_PREFIX = b"\x85" + values.pack(SHORTENED)  # In msgpack, 0x85 starts a dictionary with five items.
 
 
 def pack_error(error: BaseException | Mapping[str, Any] | str) -> bytes:
@@ -243,5 +249,16 @@ def make_job_error(job: str, data: bytes | None, reason: str | None) -> JobFaile
     command = error.get("command")
     if isinstance(command, Mapping) and isinstance(code := command.get("exit_code"), int):
         outputs = {name: str(command.get(name) or "") for name in ("stdout", "stderr")}
-        return CommandFailed(text, rank=rank, exit_code=code, **outputs)
+        is_shortened = any(LEFT_OUT.search(output) for output in outputs.values())
+        hint = _suggest_whole_output(job) if is_shortened else ""
+        return CommandFailed(text, hint, rank=rank, exit_code=code, **outputs)
     return JobFailed(text, traceback=str(error.get("traceback") or ""), rank=rank)
+
+
+def make_shortened_error(job: str, data: bytes) -> TooLarge:
+    """Return the error for reading a command's result whose `data` starts with SHORTENED_PREFIX."""
+    return TooLarge(f"job {job} has succeeded, but {values.unpack(data)[SHORTENED]}", _suggest_whole_output(job))
+
+
+def _suggest_whole_output(job: str) -> str:
+    return f"`penstock job result {job} --output` prints the whole output"

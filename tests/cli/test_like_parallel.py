@@ -70,15 +70,15 @@ def test_a_command_line_prints_what_gnu_parallel_prints(files, how, line):
 
 
 @pytest.mark.long
-def test_a_failed_command_keeps_its_output_and_others_keep_it_only_on_request(files):
+def test_a_failed_command_keeps_its_output_and_so_does_one_without_wait(files):
     for name in "long", "random", "latin":
         assert shell(files, f"{job_run(files, '--wait')} sh -c 'cat {name}; exit 3'") == (3, FILES[name], b"")
     assert shell(files, f"{job_run(files, '--wait')} sh -c 'head -c 25000 long; exit 3'")[1] == FILES["long"][:25_000]
-    for how, is_whole in ("--keep-output", True), ("", False):
+    for how in "--keep-output", "":
         id = shell(files, f"{job_run(files, how)} cat long")[1].decode().strip()
         code, stdout, stderr = shell(files, f"{shlex.join(PENSTOCK)} job result {id} --wait 1m --output")
-        assert (code == 0, stdout == FILES["long"], b"is incomplete" not in stderr) == (is_whole,) * 3
-        assert "bytes left out" in files.client.job(id).result()["stdout"]
+        assert (code, stdout, stderr) == (0, FILES["long"], b"")
+        assert files.client.job(id).result()["stdout"] == FILES["long"].decode()
 
 
 @pytest.mark.long

@@ -86,12 +86,9 @@ def test_a_program_runs_in_the_folder_of_its_submitter_and_knows_its_job(
 
 
 @pytest.mark.slow
-def test_of_a_long_output_the_beginning_and_the_end_are_kept(broker: Broker, tested: Client) -> None:
+def test_a_long_output_is_whole_in_the_result(broker: Broker, tested: Client) -> None:
     stdout = run(broker, tested, "sh", "-c", "echo first; head -c 1000000 /dev/zero; echo; echo last")["stdout"]
-    assert stdout.startswith("first\n")
-    assert stdout.endswith("last\n")
-    assert "\n... 940012 bytes left out ...\n" in stdout
-    assert len(stdout) < 2**16
+    assert stdout == "first\n" + "\0" * 1_000_000 + "\nlast\n"
 
 
 @pytest.mark.slow
