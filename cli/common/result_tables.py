@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from ...client.types.calls import SCALARS
 from ...common.errors import InvalidArgument
-from ...common.spreadsheets.csv_writer import CELL_MAX, LateName, Spreadsheet
+from ...common.spreadsheets.csv_writer import LateName, Spreadsheet
 from ...common.text.json_values import jsonable
 from . import output
 
@@ -16,14 +16,13 @@ if TYPE_CHECKING:
     from ...executor.results.table import ResultTable
 
 STDOUT: Final = "-"
-ARRAY_ITEMS_MAX: Final = 1_000  # A larger array would not fit into the cell of a spreadsheet.
+ARRAY_ITEMS_MAX: Final = 1_000  # A table for the screen only describes a larger array.
 WHOLE_VALUES: Final = "penstock.results() in Python has the whole values"
 
 
 def show_results(table: ResultTable, csv: str | None, as_json: bool) -> None:
     """Print a table, or save it in the file `csv`, which is "-" for stdout. Nothing is written until all is read."""
-    # Only JSON output has room for large arrays.
-    converter = _CellConverter(describes_large_arrays=csv is not None or not as_json)
+    converter = _CellConverter(is_export=csv is not None or as_json)
     if csv is None:
         columns, rows = table.read_all()
         rows = [converter.convert({name: row.get(name) for name in columns}) for row in rows]
@@ -49,10 +48,7 @@ def _save_csv(table: ResultTable, target: str, converter: _CellConverter) -> Non
             # last.
             state = {LateName(name): value for name, value in row.state.items()}
             sheet.add(converter.convert(row.point) | state, converter.convert(row.result))
-        if sheet.shortened_count:
-            converter.warnings.add(
-                f"{sheet.shortened_count:,} cells are cut off at {CELL_MAX:,} characters: {WHOLE_VALUES}"
-            )
+        converter.warnings |= sheet.warnings
         # A table without rows gets only a header line.
         _write_lines(sheet.lines() if table.counts else [",".join(table.empty_columns).encode() + b"\r\n"], target)
 
@@ -82,11 +78,14 @@ def _write_lines(lines: Iterable[bytes], target: str) -> None:
 
 
 class _CellConverter:
-    """Converts cells to the types of JSON, and notes what is lost by that."""
+    """Converts cells to the types of JSON, and notes what is lost by that.
 
-    def __init__(self, describes_large_arrays: bool) -> None:
+    An export, which is CSV or JSON, has each value whole or is refused. A table for the screen may describe a value.
+    """
+
+    def __init__(self, is_export: bool) -> None:
         self.warnings: set[str] = set()
-        self._describes_large_arrays = describes_large_arrays
+        self._is_export = is_export
         self._described_columns: set[str] = set()
 
     def convert(self, cells: dict[str, Any]) -> dict[str, Any]:
@@ -102,16 +101,22 @@ class _CellConverter:
         return warnings
 
     def _convert_cell(self, column: str, value: Any) -> Any:
-        """Return a cell's value as a JSON type, or a short description if it is too large or cannot be converted."""
+        """Return a cell's value as a JSON type, or describe it. Raise InvalidArgument if an export cannot hold it."""
         if type(value) in SCALARS:
             return value
         if isinstance(value, datetime):
             return value.isoformat()
-        if self._describes_large_arrays and _count_items(value) > ARRAY_ITEMS_MAX:
+        if not self._is_export and _count_items(value) > ARRAY_ITEMS_MAX:
             return self._describe(column, value)
         try:
             return jsonable(value, self.warnings)
-        except InvalidArgument, RecursionError:  # The value is an unknown container, or contains itself.
+        except (InvalidArgument, RecursionError) as error:  # The value is an unknown container, or contains itself.
+            if self._is_export:
+                raise InvalidArgument(
+                    f"the column {column} has a {type(value).__name__} that CSV and JSON cannot hold",
+                    f"{WHOLE_VALUES}: save its data frame with .to_pickle('results.pkl'), "
+                    f"or with .drop(columns={column!r}).to_csv('results.csv')",
+                ) from error
             return self._describe(column, value)
 
     def _describe(self, column: str, value: Any) -> str:

@@ -187,8 +187,9 @@ def result(
     The file starts with a byte order mark for Excel, and has lists and nested dictionaries as JSON. Read the JSON of a
     data frame with pandas.DataFrame.from_dict(value, orient="tight").
 
-    A string that a spreadsheet would take for a number, a date or a formula starts with an apostrophe, and a
-    cell has at most 32,000 characters. --parquet writes the same columns with their exact values and types.
+    A string that a spreadsheet would take for a number, a date or a formula starts with an apostrophe. Long
+    cells are whole, although Excel shows only 32,767 characters. --parquet writes the same columns with their exact
+    values and types.
 
     In a CSV file, bytes are in Base64, and None, an empty string and an empty dictionary give an empty cell. The calls
     of an executor get further columns for parameters and results that are numbers or strings of up to 1,000 characters.

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, BinaryIO
 
 from ...common.errors import InvalidArgument, NotFound
-from ...common.spreadsheets.csv_writer import CELL_MAX, Spreadsheet
+from ...common.spreadsheets.csv_writer import Spreadsheet
 from ...protocol.job_status import RETRIED, JobStatus
 from ..common import output
 from ..common.exit_codes import OK
@@ -61,11 +61,6 @@ def save_csv(jobs: JobArray, target: str) -> int:
             sheet.add(*row)
         for warning in sheet.warnings:
             output.print_note(f"warning: {warning}")
-        if sheet.shortened_count:
-            output.print_note(
-                f"warning: {sheet.shortened_count:,} of the cells had to be cut off after {CELL_MAX:,} characters, "
-                "because spreadsheets hold no more. Use --parquet to save whole values."
-            )
         return _write_table(target, lambda file: file.writelines(sheet.lines()), counts)
 
 

@@ -330,7 +330,7 @@ def _remove_apostrophes(table: TableFile, warn: Note) -> TableFile:
     def strip_cell(number: int, column: int, text: str) -> str:
         """Return the cell at this line number and column without its apostrophe, and warn the first time.
 
-        Raise InvalidArgument if `job result --csv` has shortened the cell.
+        Raise InvalidArgument if `job result --csv` of an earlier release has shortened the cell.
         """
         nonlocal has_warned
         # A shortened cell is long, and ends with "... N characters left out".

@@ -16,7 +16,10 @@ from typing import Any, Final, Self
 
 from ..text.json_values import jsonable
 
-CELL_MAX: Final = 32_000  # The maximum number of characters per cell. Spreadsheets drop anything beyond 32,767.
+CELL_MAX: Final = 32_767  # The most characters that Excel shows in a cell. A CSV file has no such limit.
+LONG_CELLS: Final = (
+    f"the file has whole values, but Excel cannot show a cell of over {CELL_MAX:,} characters: read it with pandas"
+)
 EXACT_MAX: Final = 10**15  # Spreadsheets keep only 15 digits of a number.
 MONTH: Final = r"(jan|feb|m[aä]r|apr|ma[iy]|jun|jul|aug|sep|o[ck]t|nov|de[cz])[a-zä]*"
 # The quantifiers are possessive, so that matching takes linear time.
@@ -25,6 +28,7 @@ MISREAD: Final = re.compile(
     rf"|\d++[-/. ]*+{MONTH}[-/. ]*+\d*+|{MONTH}[-/. ]*+\d++)\s*+",
     re.IGNORECASE | re.DOTALL,
 )
+# Releases before 0.11.0 cut long cells, and ended them in this way.
 CUT_SUFFIX: Final = re.compile(r"\.\.\. \d+ characters left out\Z")
 _ROW: Final = struct.Struct("<6Q")  # The numbers of cells and of bytes in the three parts of a row.
 
@@ -40,29 +44,27 @@ def strip_apostrophe(text: str) -> str | None:
     return text[1:] if text[:1] == "'" and MISREAD.fullmatch(text, 1) else None
 
 
-def _convert_cell(value: Any, warnings: set[str]) -> tuple[str | int | float, bool]:
-    """Return the contents of the cell for `value`, and whether they were shortened.
+def _convert_cell(value: Any, warnings: set[str]) -> str | int | float:
+    """Return the contents of the cell for `value`.
 
     Numbers that a spreadsheet can hold exactly stay numbers. Other values become strings, with a leading apostrophe if
-    a spreadsheet would misread them. Warnings from the conversion to JSON are added to `warnings`.
+    a spreadsheet would misread them. Any warnings are added to `warnings`.
     """
     if value is None:
-        return "", False
+        return ""
     if isinstance(value, float):
-        return float(value), False
+        return float(value)
 
     value = jsonable(value, warnings)
     if isinstance(value, bool):
-        return "TRUE" if value else "FALSE", False
+        return "TRUE" if value else "FALSE"
     if isinstance(value, float) or (isinstance(value, int) and abs(value) < EXACT_MAX):
-        return value, False
+        return value
 
     text = value if isinstance(value, str) else json.dumps(value, ensure_ascii=False)
-    is_cut = len(text) > CELL_MAX
-    if is_cut:
-        text = f"{text[:CELL_MAX]}... {len(text) - CELL_MAX} characters left out"
-    contents = f"'{text}" if MISREAD.fullmatch(text) else text
-    return contents, is_cut
+    if len(text) > CELL_MAX:
+        warnings.add(LONG_CELLS)
+    return f"'{text}" if MISREAD.fullmatch(text) else text
 
 
 class LateName(str):
@@ -75,11 +77,9 @@ class Spreadsheet:
     """Collects rows for a CSV file. Use it as a context manager.
 
     The columns are known only after the last row, so the rows are kept in a temporary file until then.
-    `shortened_count` counts the cells that were too long for a spreadsheet.
     """
 
     def __init__(self) -> None:
-        self.shortened_count = 0
         self.warnings: set[str] = set()
         self._parts: tuple[list[str], ...] = [], [], []  # The ordinary, the appended and the late columns.
         self._names: set[str] = set()
@@ -136,14 +136,12 @@ class Spreadsheet:
     def _format_line(self, values: Iterable[Any]) -> bytes:
         """Convert values to cells, and return them as one line of CSV without a line ending.
 
-        Also updates `shortened_count` and `warnings`. The quoting follows the `csv` module, which is several times
-        slower because it examines each character.
+        Also updates `warnings`. The quoting follows the `csv` module, which is several times slower
+        because it examines each character.
         """
         texts = []
         for value in values:
-            contents, is_cut = _convert_cell(value, self.warnings)
-            self.shortened_count += is_cut
-            text = str(contents)
+            text = str(_convert_cell(value, self.warnings))
             if "," in text or '"' in text or "\n" in text or "\r" in text or text != text.strip():
                 text = '"' + text.replace('"', '""') + '"'
             texts.append(text)

@@ -77,4 +77,4 @@ def test_parquet_keeps_what_a_spreadsheet_would_change(client, tmp_path, capsys)
     assert [row[name] for name in ("code", "result.at", "result.text", "result.n")] == ["007", moment, text, 2**60 + 1]
     assert "they hold JSON: result.mixed" in capsys.readouterr().err
     save_csv(jobs, str(tmp_path / "t.csv"))
-    assert "1 of the cells had to be cut off" in capsys.readouterr().err
+    assert f",'{text}," in (tmp_path / "t.csv").read_text(encoding="utf-8-sig")

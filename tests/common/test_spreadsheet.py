@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from penstock.common.spreadsheets.csv_writer import CELL_MAX, Spreadsheet, _convert_cell
+from penstock.common.spreadsheets.csv_writer import LONG_CELLS, Spreadsheet, _convert_cell
 from penstock.common.text.json_values import jsonable
 from penstock.protocol.job_status import kind_of_error
 
@@ -18,7 +18,7 @@ PLAIN = ["study/17", "node3", "ValueError: no disk", "a=1", "1st", "marble", "x-
 
 
 def to_cell(value: Any) -> str | int | float:
-    return _convert_cell(value, set())[0]
+    return _convert_cell(value, set())
 
 
 @pytest.mark.parametrize("text", TAKEN_FOR_SOMETHING_ELSE)
@@ -42,10 +42,10 @@ def test_values_are_shown_as_a_spreadsheet_reads_them(value: Any, shown: Any) ->
     assert to_cell(value) == shown
 
 
-def test_a_long_text_does_not_flow_into_other_rows() -> None:
-    shown = str(to_cell("x" * 100_000))
-    assert len(shown) < 32_767
-    assert shown.endswith(f"... {100_000 - CELL_MAX} characters left out")
+def test_a_long_text_is_written_whole() -> None:
+    with Spreadsheet() as sheet:
+        sheet.add({"text": "x" * 100_000})
+        assert ([*sheet.lines()][1], sheet.warnings) == (b"x" * 100_000 + b"\r\n", {LONG_CELLS})
 
 
 def test_columns_come_from_all_rows() -> None:

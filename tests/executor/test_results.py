@@ -184,11 +184,33 @@ def test_objects_of_the_program_become_columns_without_importing_it(desk):
         "status": "done", "error": None, "job": "functions/0",
     }  # fmt: skip
 
-    saved = desk.penstock("study", "results", "study", "--csv", "-")
-    (line,) = csv.DictReader(io.StringIO(saved.stdout.lstrip("\ufeff")))
+    shown = desk.penstock("study", "results", "study")
+    assert "float64[400000]" in shown.stdout
+    assert "only described in result.field, result.plain.itself" in shown.stderr
+
+
+@pytest.mark.long
+def test_a_csv_file_has_whole_arrays_or_is_not_written(desk):
+    script = """
+        import numpy, penstock
+        def compute(has_loop):
+            loop = []
+            loop += [loop] * has_loop
+            return {"field": numpy.arange(20_000), "formula": "=1+1", "loop": loop}
+        with penstock.Executor.local("study", max_workers=1) as executor:
+            executor.submit(compute, %s)
+    """
+    desk.python(script % False)
+    desk.penstock("study", "results", "study", "--csv", "saved.csv")
+    saved = (desk.directory / "saved.csv").read_text(encoding="utf-8-sig")
+    (line,) = csv.DictReader(io.StringIO(saved))
     assert [*line][-3:] == ["status", "error", "job"]
-    assert (line["result.pair.1"], line["result.field"]) == ("'=1+1", "float64[400000]")
-    assert "only described in result.field, result.plain.itself" in saved.stderr
+    assert (line["result.formula"], line["result.field"]) == ("'=1+1", str([*range(20_000)]))
+
+    desk.python(script % True)
+    refusal = desk.penstock("study", "results", "study", "--csv", "saved.csv", code=2).stderr
+    assert ("result.loop has a list" in refusal, "to_pickle" in refusal) == (True, True)
+    assert (desk.directory / "saved.csv").read_text(encoding="utf-8-sig") == saved
 
 
 @pytest.mark.long
