@@ -235,9 +235,7 @@ def submit(
             # Submit the jobs, and then register --max-dead and --notify for them.
             check_notify(client, notify)
             # If submitting fails halfway, the error names the jobs by their lines of input, or by their numbers.
-            # A line number would be ambiguous with several files.
-            numbers = range(1, len(packed) + 1) if len(sources) > 1 else array or line_numbers
-            unit = LINE if line_numbers and len(sources) < 2 else NUMBER
+            numbers, unit = _number_jobs(array, line_numbers, len(sources))
             with report_partial_submission(options, values["once"], numbers, unit):
                 jobs = submit_jobs(client, spec, packed, options)
             limit_dead(client, jobs, max_dead)
@@ -279,6 +277,15 @@ def _expand_parent_ids(id: str, count: int) -> list[str]:
             "give a range with one job for each new job",
         )
     return [*ids_in(id)]
+
+
+def _number_jobs(
+    array: Sequence[int] | None, line_numbers: Sequence[int], file_count: int
+) -> tuple[Sequence[int], str]:
+    """Return the number by which an error names each job, and the unit of these numbers."""
+    if file_count > 1:  # A line number would not say which file it belongs to.
+        return range(1, len(line_numbers) + 1), NUMBER
+    return array or line_numbers, LINE if line_numbers else NUMBER
 
 
 def _pack_jobs(

@@ -158,11 +158,16 @@ class Output:
             self._file = None
 
 
-def fit_into_result(outputs: Mapping[str, Output], origin: JobOrigin) -> tuple[dict[str, str], dict[str, str]]:
-    """Return the text of each stream for a command's result, and the item that marks the result as shortened, if any.
+def choose_texts(
+    outputs: Mapping[str, Output], origin: JobOrigin, has_failed: bool
+) -> tuple[dict[str, str], dict[str, str]]:
+    """Return the text of each stream for a command's result or error, and any item that marks a shortened result.
 
     The texts stay within the broker's limits, because a result that the broker refuses would fail the job.
     """
+    if has_failed:
+        return {stream: output.excerpt for stream, output in outputs.items()}, {}
+
     limit = origin.result_max
     if sum(output.size for output in outputs.values()) > 2 * EXCERPT_BYTES:  # A small output needs no connection.
         with suppress(PenstockError):  # During an outage, assume that `max_value` is not below `max_message`.
@@ -170,7 +175,7 @@ def fit_into_result(outputs: Mapping[str, Output], origin: JobOrigin) -> tuple[d
 
     # Take the shorter stream first, so that the longer one gets the room that is left.
     free_bytes = limit - OTHER_FIELDS_BYTES
-    texts = {}
+    texts: dict[str, str] = {}
     mark = {}
     for stream, output in sorted(outputs.items(), key=lambda item: item[1].size):
         room = free_bytes // (len(outputs) - len(texts))
