@@ -2,9 +2,12 @@
 
 import asyncio
 import resource
+from collections.abc import Sized
 from typing import Any, ClassVar, Final
 
-from uvicorn.protocols.http.httptools_impl import HttpToolsProtocol
+from uvicorn.protocols.http.flow_control import FlowControl
+
+from .upgrades import UpgradeIgnoringProtocol
 
 HEADERS_TIMEOUT_S: Final = 10.0  # Seconds within which a request's headers must arrive.
 HEADERS_MAX: Final = 64 << 10  # The maximum size of a request's headers, in bytes.
@@ -17,7 +20,20 @@ UNREAD_TIMEOUT_S: Final = (
 )
 
 
-class Connection(HttpToolsProtocol):
+class _PipelineFlow(FlowControl):
+    """Reads nothing more while requests wait for their turn. Uvicorn would let them pile up without a limit."""
+
+    def __init__(self, transport: asyncio.Transport, waiting_requests: Sized) -> None:
+        super().__init__(transport)
+        self._waiting_requests = waiting_requests
+
+    def resume_reading(self) -> None:
+        # The last request calls this again when it needs its body, and when its response is complete.
+        if not self._waiting_requests:
+            super().resume_reading()
+
+
+class Connection(UpgradeIgnoringProtocol):
     """An HTTP connection that closes itself if no complete request arrives in time.
 
     Each connection uses a file descriptor, and a server without free descriptors cannot answer anyone. So when too many
@@ -28,6 +44,7 @@ class Connection(HttpToolsProtocol):
     _headers_timer: asyncio.TimerHandle | None = None
     _unread_timer: asyncio.TimerHandle | None = None
     _has_begun = False  # Whether a request has begun in the data that is being parsed, and lacks some headers.
+    _has_ended = False  # Whether a request has ended in that data.
     _header_bytes = 0  # The bytes received so far for a request whose headers are not yet complete.
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
@@ -36,17 +53,20 @@ class Connection(HttpToolsProtocol):
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
         super().connection_made(transport)
+        self.flow = _PipelineFlow(transport, self.pipeline)
         self._expect_headers()
         self._mark_idle()
 
     def data_received(self, data: bytes | memoryview) -> None:
         """Parse `data`, and enforce the time and size limits while a request's headers are incomplete."""
+        self._has_ended = False
         super().data_received(data)
         # Headers usually arrive in one piece, and then need no timer.
         if self._has_begun:
             self._has_begun = False
             self._expect_headers()
-        if self._headers_timer is not None:
+        # Data that has the end of an earlier request does not count, since most of it may be that request's body.
+        if self._headers_timer is not None and not self._has_ended:
             self._header_bytes += len(data)
             if self._header_bytes > HEADERS_MAX:
                 self.send_400_response(f"The headers have more than {HEADERS_MAX} bytes.")
@@ -58,6 +78,10 @@ class Connection(HttpToolsProtocol):
     def on_headers_complete(self) -> None:
         self._mark_busy()
         super().on_headers_complete()
+
+    def on_message_complete(self) -> None:
+        super().on_message_complete()
+        self._has_ended = True
 
     def on_response_complete(self) -> None:
         super().on_response_complete()

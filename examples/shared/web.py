@@ -193,4 +193,5 @@ def serve(app: FastAPI, port: int) -> None:
     """Serve the application on a local port until the process is stopped."""
     print(f"{app.title}: http://127.0.0.1:{port}", file=sys.stderr)
     with without_penstock_variables():  # PENSTOCK_ENDPOINT would override the address in each caller's token.
-        uvicorn.run(app, host="127.0.0.1", port=port, log_level="warning", timeout_graceful_shutdown=2)
+        # Uvicorn's default parser skips the body of a request with an `Upgrade` header, which Java's client sends.
+        uvicorn.run(app, host="127.0.0.1", port=port, http="h11", log_level="warning", timeout_graceful_shutdown=2)
