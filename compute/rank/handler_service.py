@@ -17,7 +17,7 @@ from ...client import Client, connect, connect_async
 from ...client.messages.blame import may_be_fault_of_message
 from ...common.errors import LeaseLost, NotFound, PermissionDenied
 from ...protocol.access import PUSH
-from ..tasks.handler import Handler
+from ..tasks.handler import Handler, InputRejected
 from ..tasks.hooks import Hooks, around_messages
 from .handler_reporter import HandlerReporter
 
@@ -215,6 +215,9 @@ class HandlerService:
                         value = handle(message)
                 else:
                     value = handle(message)
+            except InputRejected:  # The message is settled, and the next one need not wait.
+                reporter.failed += 1
+                return None
             except Exception as error:
                 self._count_error(error, consumer)
                 raise
@@ -241,6 +244,9 @@ class HandlerService:
                         value = await handle(message)
                 else:
                     value = await handle(message)
+            except InputRejected:  # The message is settled, and the next one need not wait.
+                reporter.failed += 1
+                return None
             except Exception as error:
                 self._count_error(error, consumer)
                 raise

@@ -8,6 +8,7 @@ from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
+import pydantic
 import pytest
 
 import penstock
@@ -23,6 +24,10 @@ Adapt = Callable[[Callable[[Any], Any]], Callable[[Any], Any]]
 @dataclass
 class Order:
     count: int
+
+
+class Invoice(pydantic.BaseModel):
+    total: int
 
 
 def make_async(function: Callable[[Any], Any]) -> Callable[[Any], Any]:
@@ -96,6 +101,27 @@ def test_a_failing_message_is_retried_and_becomes_a_dead_letter(broker: Broker, 
     assert broker.run_handlers(invert) == Ran()
     assert broker.run_handlers(invert, until_empty=True) == Ran(failed=2)
     assert (drain(client, "inverses"), drain(client, "numbers.dead")) == ([0.5], [0])
+
+
+@pytest.mark.parametrize("event", [Order(1), Invoice(total=3), {"total": 3}, []], ids=repr)
+def test_an_event_without_send_to_makes_its_input_a_dead_letter_at_once(
+    broker: Broker, client: Client, adapt: Adapt, event: Any
+) -> None:
+    bill = handler("orders")(adapt(lambda count: event if count else None))
+    fill(client, "orders", [1, 0], max_failures=5)
+    assert broker.run_handlers(bill, until_empty=True) == Ran(done=1, failed=1)
+    [dead_letter] = client.peek("orders.dead")
+    assert dead_letter.json() == 1
+    assert 'write @penstock.handler("orders", send_to="QUEUE")' in dead_letter.all_headers["penstock-reason"]
+
+
+def test_other_values_without_send_to_are_ignored(
+    broker: Broker, client: Client, adapt: Adapt, caplog: pytest.LogCaptureFixture
+) -> None:
+    values = [0, True, "sent", b"", (1, 2), object(), Order]
+    fill(client, "orders", [*range(len(values))])
+    assert broker.run_handlers(handler("orders")(adapt(lambda index: values[index]))) == Ran(done=len(values))
+    assert "send_to" not in caplog.text
 
 
 def test_only_the_group_that_has_failed_gets_an_event_again(broker: Broker, client: Client) -> None:

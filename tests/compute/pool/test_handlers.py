@@ -85,6 +85,19 @@ def test_a_handler_waits_for_its_output_and_finishes_its_message_before_a_restar
     assert shop.starts() == ["long", "next"]
 
 
+@pytest.mark.long_except("plain")
+@pytest.mark.parametrize("code", [PLAIN, BLOCKING], ids=["plain", "async"])
+def test_an_event_without_send_to_makes_its_input_a_dead_letter_at_once(shop, code):
+    start(shop, code=code.replace(' group="billing", send_to="invoices",', "").replace(" -> list", ""))
+    names = [f"order-{number}" for number in range(10)]
+    for name in names:
+        send(shop.client, name)
+    wait_for_handler(shop, done=0, failed=10)
+    wait_until(lambda: shop.client.describe("orders.dead").ready == 10, "all inputs are dead letters")
+    assert sorted(shop.starts()) == names
+    assert "has no send_to" in shop.client.peek("orders.dead")[0].all_headers["penstock-reason"]
+
+
 @pytest.mark.long
 def test_a_restart_lets_a_handler_wait_for_a_job_of_its_own_pool(shop):
     start(shop, code=PLAIN.replace("RELEASE", "price.enqueue().result(60)"))

@@ -115,13 +115,6 @@ def test_a_generator_that_fails_sends_nothing(message):
     assert sent == []
 
 
-def test_a_value_that_has_nowhere_to_go_causes_one_warning(message, caplog):
-    handle = penstock.handler("orders")(returns_zero).bind(None)
-    handle(message)
-    handle(message)
-    assert caplog.text.count("is dropped because it has no send_to") == 1
-
-
 def test_a_direct_call_only_calls_the_function():
     assert penstock.handler("orders", send_to="invoices")(returns_list)(Order(3)) == [3, 0]
 
