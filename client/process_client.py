@@ -8,9 +8,9 @@ import atexit
 import logging
 import os
 import threading
-from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
+from collections.abc import AsyncGenerator, Callable, Iterator, Mapping, Sequence
 from concurrent.futures import Future
-from contextlib import AbstractContextManager, ExitStack
+from contextlib import AbstractContextManager, ExitStack, contextmanager
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from ..common.errors import InvalidArgument, PenstockError
@@ -19,6 +19,7 @@ from .base_client import BaseClient
 from .client import Client
 from .connection.forks import after_fork_in_child, notice_fork
 from .factory import connect, connect_async
+from .messages import at_exit
 from .types.guesses import refuse_option
 
 if TYPE_CHECKING:
@@ -159,11 +160,19 @@ def _is_broken(connecting: Future[Any] | asyncio.Future[Any]) -> bool:
 
 def _close(connecting: Future[Client]) -> None:
     if connecting.exception() is None:
+        client = connecting.result()
+        with _closing_unseen(client):
+            client.close()
+
+
+@contextmanager
+def _closing_unseen(client: Client | AsyncClient) -> Iterator[None]:
+    """Surround the closing of a default client. Nobody can catch its errors, so lost messages fail the process."""
+    with at_exit.recording_losses(client._connection):
         try:
-            connecting.result().close()
-        # only log the error, because callers have already seen the errors of their own requests
+            yield
         except PenstockError as error:
-            log.debug("closing the default client: %s", error)
+            log.warning("closing the default client has failed: %s", error)
 
 
 async def _keep_client_open(settings: Mapping[str, Any] | Client) -> AsyncGenerator[AsyncClient]:
@@ -187,10 +196,8 @@ async def _keep_client_open(settings: Mapping[str, Any] | Client) -> AsyncGenera
     try:
         yield client
     finally:
-        try:
+        with _closing_unseen(client):
             await client.close()
-        except PenstockError as error:
-            log.debug("closing the default client: %s", error)
 
 
 def default_client() -> Client:

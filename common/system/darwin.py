@@ -209,6 +209,15 @@ def wait_for_signal(blocked: Collection[int], timeout_s: float) -> int | None:
     return signal.sigwait(pending) if pending else None
 
 
+def fail_at_exit() -> None:
+    import ctypes
+
+    libc = ctypes.CDLL(None)
+    register = libc["__cxa_atexit"]
+    register(libc._exit, 1, None)
+    register(libc.fflush, None, None)  # Later handlers run first.
+
+
 def has_children() -> bool:
     return _waitid(os.P_ALL, 0, os.WNOHANG) is not None
 

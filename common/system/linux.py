@@ -232,6 +232,18 @@ def wait_for_signal(blocked: Collection[int], timeout_s: float) -> int | None:
     return None if received is None else received.si_signo
 
 
+def fail_at_exit() -> None:
+    """Make this process exit with the code 1 once Python has shut down. `os._exit` still sets its own code."""
+    libc = _libc()
+    register = libc["__cxa_atexit"]
+    if hasattr(libc, "gnu_get_libc_version"):
+        # In glibc, a second call of `exit` runs the remaining handlers of C libraries, and its code wins.
+        register(libc.exit, 1, None)
+    else:
+        register(libc._exit, 1, None)
+        register(libc.fflush, None, None)  # Later handlers run first.
+
+
 def has_children() -> bool:
     try:
         os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)  # This reaps no child.

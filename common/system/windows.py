@@ -1,6 +1,8 @@
 """The operating system calls that clients and `penstock.testing` make on Windows. `linux.py` documents each name."""
 
 import os
+import sys
+from collections.abc import Callable
 from typing import Final
 
 from ..errors import InvalidArgument
@@ -36,6 +38,17 @@ def initial_environment() -> dict[str, str]:
 
 def refresh_status(path: str) -> None:
     """Do nothing, because `stat` opens the file on Windows."""
+
+
+class _FailingExit:
+    def __del__(self, exit_directly: Callable[[int], object] = os._exit) -> None:  # The module `os` is gone by then.
+        exit_directly(1)
+
+
+def fail_at_exit() -> None:
+    """Exit when Python clears `sys`, which it does after the other modules. C's exit handlers take no argument here."""
+    if "_penstock_exit" not in vars(sys):
+        vars(sys)["_penstock_exit"] = _FailingExit()
 
 
 def has_children() -> bool:

@@ -39,7 +39,8 @@ def ended(program: str, broker: Broker) -> subprocess.CompletedProcess[str]:
     ],
 )
 def test_all_messages_are_stored(end: str, timed: penstock.Client, broker: Broker) -> None:
-    assert ended(SENDS + end, broker).stderr == ""
+    result = ended(SENDS + end, broker)
+    assert (result.stderr, result.returncode) == ("", 3 if "SystemExit" in end else 0)
     assert timed.describe("q").ready == 1000
 
 
@@ -96,7 +97,9 @@ async def main():
         await producer.send(b"")
 asyncio.run(main())
 """
-    assert "7 messages for 'q' may be lost" in ended(program, broker).stderr
+    end = ended(program, broker)
+    assert "7 messages for 'q' may be lost" in end.stderr
+    assert end.returncode == 1
 
 
 def test_it_does_not_wait_for_ever(timed: penstock.Client, broker: Broker) -> None:
@@ -110,4 +113,6 @@ producer.send(b"")
 producer.connection.ask = lambda request: None  # it reaches nobody
 """
     )
-    assert "1 messages for 'q' may be lost" in ended(program, broker).stderr
+    end = ended(program, broker)
+    assert "1 messages for 'q' may be lost" in end.stderr
+    assert end.returncode == 1
