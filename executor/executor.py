@@ -76,12 +76,14 @@ class Executor(futures.Executor):
 
     **State.** Worker processes import modules again. With `Executor.local()` or `state=True`, they also get what your
     program has changed in its own modules, common settings of libraries, and `sys.argv`. Otherwise calls see no
-    command-line arguments, and a warning names the values that differ.
+    command-line arguments, and a warning names the values that differ. If a worker's import would empty a file that
+    your program has open for writing, the call fails instead. Modules may open files for appending.
 
     **Working directory.** Calls run in the pool's working directory, unless the function is from a module that the pool
     lacks. With `initializer`, `env`, `files`, `state` or `bundle=True`, the executor gets worker processes of its own,
     which run in your program's working directory; these options imply `pickled=True`. If the pool's host lacks that
-    directory, the calls run in a temporary copy, and files that they write there are deleted later.
+    directory, the calls run in a temporary copy. A call that leaves a new or changed file there fails with an error
+    that names the file, because the pool deletes the copy. Return the data instead.
 
     **Large values.** Arguments and results may exceed `max_message`, and a large value that several calls share is
     stored only once. Each call gets its own, writable copy of an argument. A `numpy.memmap` argument that is read-only
@@ -91,8 +93,11 @@ class Executor(futures.Executor):
     through files in `TMPDIR`, so choose a directory on a large disk. The results of `map` wait in memory until you read
     them. With `buffersize`, a stream of any length needs constant memory and disk space.
 
-    **Output.** What a call prints, logs or warns appears in your program about once a second, up to the latest 1,000
-    lines each time. The output of C code and subprocesses goes only to the pool's stderr.
+    **Output.** What a call prints, logs or warns appears in your program about once a second, or less often if it
+    prints much. All of it arrives before the result, up to 64 MiB for each call. Of a task, an MPI call, a call that
+    is killed, or a study's call in a notebook or on a cluster, only the latest 1,000 lines or 64 KiB may arrive each
+    time, with 2,000 characters each. Missing lines are logged as an error, and never fail the call. The output of C
+    code and subprocesses goes only to the pool's stderr.
 
     **Errors.** A future raises a built-in exception such as `ValueError` unchanged, and its `__cause__` is a
     `JobFailed` with the traceback. For other exceptions, it raises the `JobFailed` itself, unless results are pickled.

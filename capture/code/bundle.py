@@ -36,6 +36,7 @@ class Bundle(NamedTuple):
     is_local: bool = False  # true for the pool of `Executor.local`
     generation: int = 0  # a number that the program raises to get new worker processes
     disk: tuple[Any, ...] = ()  # the result of `identify_disk` for the working directory, if the bundle has it
+    output_files: tuple[str, ...] = ()  # the names of the files that the program has open for writing
 
     @property
     def version(self) -> str:
@@ -67,9 +68,10 @@ def digest_of(data: bytes | bytearray | memoryview) -> str:
     return sha256(data).hexdigest()[:32]
 
 
-def only_digests(modules: Sources) -> Bundle:
+def only_digests(bundle: Bundle) -> Bundle:
     """Return a bundle that has the hash of each module instead of its source code.
 
     A pool can use the hashes to check its own files, and the code is not disclosed.
     """
-    return Bundle({name: Source("", digest_of(source.text).encode()) for name, source in modules.items()})
+    digests = {name: Source("", digest_of(source.text).encode()) for name, source in bundle.modules.items()}
+    return Bundle(digests, output_files=bundle.output_files)

@@ -7,7 +7,6 @@ a value. The *roots* are the functions, classes, modules and keys that the calls
 """
 
 import ast
-import io
 import os
 import pickle
 import re
@@ -376,11 +375,6 @@ class StateSender:
         values: list[list[Any]] = []
         for key, contents in reach.values.items():
             process_objects = contents.process_objects.values()  # the parts that cannot travel, such as open files
-            if key not in assigned and any(map(_is_new_file, process_objects)):
-                warn_once(
-                    f"each worker opens {'.'.join(key)} again, so they may overwrite each other's output: "
-                    "return the values and write them in the script"
-                )
 
             # A value that its module derives from the process, such as a pid, is sent only if the script assigns to it
             # or to one of its parts.
@@ -527,12 +521,6 @@ def _digest_of_syntax(text: bytes) -> bytes:
     with suppress(SyntaxError, ValueError):
         text = ast.dump(ast.parse(text)).encode(errors="backslashreplace")
     return sha256(text).digest()
-
-
-def _is_new_file(value: object) -> bool:
-    """Return whether a value is a regular file that was emptied when it was opened."""
-    is_file = isinstance(value, io.IOBase) and "w" in str(getattr(value, "mode", ""))
-    return is_file and isinstance(name := getattr(value, "name", None), str) and os.path.isfile(name)
 
 
 def _has_seed_call(module: str, package: str) -> bool:

@@ -132,7 +132,7 @@ class Program:
         warning is logged and the header is empty, so jobs are sent without it. If the settings have `is_isolated`, the
         error is raised instead.
         """
-        data = (self._without_secrets(bundle) if has_sources else only_digests(bundle.modules)).pack()
+        data = (self._without_secrets(bundle) if has_sources else only_digests(bundle)).pack()
         _check_size(len(data))
         digest = digest_of(data)
 
@@ -270,6 +270,12 @@ class Program:
             bundle = previous._replace(modules=self._sources, path=tuple(own_path()), libraries=self._list_libraries())
         else:
             bundle = previous
+
+        # A new module may have opened files. The search visits all objects, so it is not repeated for the same modules.
+        if bundle is not previous and bundle.modules:
+            from ...capture.code.output_files import list_output_files  # Many programs have no modules of their own.
+
+            bundle = bundle._replace(output_files=list_output_files())
 
         # Update the environment variables, the files and the initializer.
         if previous_stamps != self._last_stamps:

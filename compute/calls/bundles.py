@@ -47,10 +47,13 @@ def fetch_bundle(origin: JobOrigin, reference: Reference, job: JobMetadata | Non
     return bundle
 
 
-def enter(bundle: Bundle, cache: Path, pool_finder: FrozenModules | None) -> Path | None:
+def enter(
+    bundle: Bundle, cache: Path, pool_finder: FrozenModules | None, claim: Callable[[Path], Path] = Path
+) -> Path | None:
     """Switch this process permanently to a bundle's code. `pool_finder` is the import finder for the pool's own code.
 
-    Returns the directory into which the bundle was unpacked, or None if this host has the program's files.
+    `claim` takes the directory into which the bundle was unpacked, and returns the one that this process should use.
+    Returns that directory, or None if this host has the program's files.
     Raises InvalidArgument if a path in the bundle would escape the `cache` directory.
     """
     # Import this module now, because the bundle could hide standard modules that it needs.
@@ -64,7 +67,7 @@ def enter(bundle: Bundle, cache: Path, pool_finder: FrozenModules | None) -> Pat
     # unless the bundle has to be unpacked.
     local_path: Callable[[str], str] = str
     if not _is_on_this_host(bundle):
-        tree = _unpack(bundle, cache)
+        tree = claim(_unpack(bundle, cache))
         local_path = lambda path: str(_resolve_below(tree, path))  # noqa: E731
     sources = {name: Source(local_path(source.path), source.text) for name, source in bundle.modules.items()}
     if keeps_directory and local_path is not str:  # The modules then read their data files from the pool's directories.
@@ -80,6 +83,7 @@ def enter(bundle: Bundle, cache: Path, pool_finder: FrozenModules | None) -> Pat
         os.chdir(local_path(bundle.directory))
 
     _adopt_settings(bundle)
+    protect_output_files(bundle)
     return None if local_path is str else tree
 
 
@@ -107,12 +111,21 @@ def _adopt_settings(bundle: Bundle) -> None:
         logging.getLogger().setLevel(bundle.log_level)
 
 
-def script_path_of(bundle: Bundle, cache: Path) -> str | None:
-    """Return the value that `__file__` has for the submitter's main script, once this process has loaded `bundle`."""
+def protect_output_files(bundle: Bundle) -> None:
+    """Keep imports from emptying the files that the bundle's program has open for writing."""
+    if bundle.output_files:
+        from ...capture.code import output_files  # Few programs have such files.
+
+        output_files.protect(bundle.output_files)
+
+
+def script_path_of(bundle: Bundle, tree: Path | None) -> str | None:
+    """Return the value that `__file__` has for the submitter's main script. `tree` is the result of `enter`."""
     if bundle.script is None:
         return None
-    is_moved = (cache / "tree").is_dir() and os.getcwd().startswith(os.path.realpath(cache))
-    return str(_resolve_below(cache / "tree", bundle.script.path)) if is_moved else bundle.script.path
+    if tree is not None and os.getcwd().startswith(os.path.realpath(tree)):
+        return str(_resolve_below(tree, bundle.script.path))
+    return bundle.script.path
 
 
 def may_import_script(bundle: Bundle, path: str) -> bool:

@@ -1,63 +1,163 @@
-"""Warns if calls write files into an unpacked bundle, which the pool deletes later."""
+"""Fails a call that leaves files in an unpacked bundle, which the pool deletes later.
 
+Each worker process has its own copy of the bundle's files, so that a file always belongs to the call that has just
+ended. The ranks of an MPI world share one copy, and the last rank to leave a call checks it.
+"""
+
+import fcntl
 import os
+import shutil
 import socket
+import sys
 import time
+from collections.abc import Sequence
 from contextlib import suppress
+from itertools import count
 from pathlib import Path
 from typing import Final
 
-from ...protocol.bundles import reference_in
+from ...common.errors import InvalidArgument
 from ...protocol.log_lines import NOTE
 from ..tasks.current_job import Running
 
-TICK_NS: Final = 20_000_000  # A second change within this time may leave the change time of a path as it is.
+TICK_NS: Final = 20_000_000  # A second change within this time may leave the time of a directory as it is.
+LINKED_BYTES: Final = 1 << 20  # The workers share files of this size, through hard links.
+SHOWN_MAX: Final = 5
+REMEDY: Final = (
+    "return the data and write it in your program, as in `Path(name).write_bytes(future.result())`, or write to an "
+    "absolute path on a shared disk; delete scratch files before the call ends, or create them with `tempfile`"
+)
+
+Stamp = tuple[int, int, int]  # the size, the modification time and the inode of a path
 
 
 class LostFiles:
-    """Watches the directory `tree`, into which `count` files of a bundle were unpacked."""
+    """Watches the directory into which a bundle was unpacked. `is_shared` is true on MPI ranks."""
 
-    def __init__(self, tree: Path, count: int) -> None:
-        self._tree = tree
-        self._count = count
-        self._unpacked_ns = tree.stat().st_ctime_ns
-        self._clean: dict[str, int] = {}  # The change time of each path at the last search that found nothing.
-        self._warned: set[str] = set()
+    def __init__(self, unpacked: Path, is_shared: bool) -> None:
+        self._is_shared = is_shared
+        if is_shared:
+            self.tree = unpacked
+            self._lock = os.open(unpacked.with_name("calls.lock"), os.O_RDWR | os.O_CREAT, 0o600)
+        else:
+            self.tree, self._lock = _claim_copy(unpacked)
 
-    def warn(self, running: Running) -> None:
-        """Add a warning to the log of a call that has ended, if files in the tree were created or changed.
+        self._settled: dict[str, Stamp] = {}  # The stamps of all paths, if they would reveal any later change.
+        self._files = self._list_files()  # The files for which no call is responsible.
+        self._module_count = 0  # The size of `sys.modules` when the latest call began.
+        self._has_warned = False
 
-        Each submitting program gets only one warning.
-        """
-        # Skip the search if nothing has changed since the last search that found nothing.
-        if self._clean and all(_read_ctime_ns(path) == at_ns for path, at_ns in self._clean.items()):
+    def begin(self, running: Running) -> None:
+        """Start to watch a call that has been loaded. The files of imports and of the initializer are not its own."""
+        if self._is_shared:
+            fcntl.flock(self._lock, fcntl.LOCK_SH)
+        if self._module_count == len(sys.modules):
             return
-        if (reference := reference_in(running.headers)) is None or reference.program in self._warned:
-            return
 
-        # Collect the change time of each directory and file.
-        directories = dict[str, int]()
-        files = dict[str, int]()
-        self._clean = {}
-        for directory, subdirectories, names in os.walk(self._tree):
+        self._module_count = len(sys.modules)
+        changes = self._find_changes()
+        if self._is_shared:  # Another rank may already be writing in the call, so accept only empty files.
+            changes = {path: stamp for path, stamp in changes.items() if not stamp[0]}
+        self._accept(running, changes)
+
+    def end(self, running: Running) -> InvalidArgument | None:
+        """Return the error for a call that has created or changed files, or None if it has left none behind."""
+        if self._is_shared and not self._is_last_rank():
+            return None
+        if not (changes := self._find_changes()):
+            return None
+        if running.task is not None and running.task.concurrency > 1:  # Any of the running jobs may own the files.
+            self._accept(running, changes)
+            return None
+
+        # Remove the new files, or a later call that skips existing files would succeed without its own.
+        for path in changes.keys() - self._files.keys():
+            with suppress(OSError):
+                os.unlink(path)
+        self._files = self._list_files()
+        return InvalidArgument(f"the call has written {self._describe([*changes])}", REMEDY)
+
+    def _is_last_rank(self) -> bool:
+        """Leave the call, and return whether no other rank of this host is still in it."""
+        fcntl.flock(self._lock, fcntl.LOCK_UN)
+        try:
+            fcntl.flock(self._lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            return False
+        fcntl.flock(self._lock, fcntl.LOCK_UN)
+        return True
+
+    def _accept(self, running: Running, changes: dict[str, Stamp]) -> None:
+        """Keep files that belong to no single call, and warn of them once."""
+        self._files |= changes
+        if changes and not self._has_warned:
+            self._has_warned = True
+            running.log([f"{NOTE}a worker has written {self._describe([*changes])}"])
+
+    def _describe(self, paths: Sequence[str]) -> str:
+        """Name files by their paths on the program's host, and say why they are lost."""
+        names = ", ".join(path.removeprefix(str(self.tree)) for path in sorted(paths)[:SHOWN_MAX])
+        others = f" and {len(paths) - SHOWN_MAX} more files" if len(paths) > SHOWN_MAX else ""
+        return (
+            f"{names}{others} only into a temporary directory, which the pool deletes, because the host "
+            f"{socket.gethostname()} lacks the program's directory or has other files in it"
+        )
+
+    def _find_changes(self) -> dict[str, Stamp]:
+        if self._settled and all(_read_stamp(path) == stamp for path, stamp in self._settled.items()):
+            return {}
+        changes = {path: stamp for path, stamp in self._list_files().items() if self._files.get(path) != stamp}
+        if changes:
+            self._settled = {}
+        return changes
+
+    def _list_files(self) -> dict[str, Stamp]:
+        """Return the stamp of each file, and update `_settled`."""
+        started_ns = time.time_ns()
+        directories = dict[str, Stamp]()
+        files = dict[str, Stamp]()
+        for directory, subdirectories, names in os.walk(self.tree):
             subdirectories[:] = [name for name in subdirectories if name != "__pycache__"]
-            directories[directory] = _read_ctime_ns(directory)
-            files |= {path: _read_ctime_ns(path) for path in (os.path.join(directory, name) for name in names)}
+            directories[directory] = _read_stamp(directory)
+            files |= {path: _read_stamp(path) for path in (os.path.join(directory, name) for name in names)}
 
-        # Warn if there are more files than were unpacked, or if a file has changed since then.
-        if len(files) > self._count or any(at_ns > self._unpacked_ns for at_ns in files.values()):
-            self._warned.add(reference.program)
-            running.log([
-                f"{NOTE}calls on {socket.gethostname()} write files into a temporary directory, which the pool will "
-                "delete, because that host lacks the program's directory or has other files in it: return the data, "
-                "or write to an absolute path on a shared disk"
-            ])  # fmt: skip
-        elif max(directories.values(), default=0) + TICK_NS < time.time_ns():
-            # The change times are old enough to reveal any later change, so remember them.
-            self._clean = directories | {path: at_ns for path, at_ns in files.items() if not path.endswith(".py")}
+        changed_ns = max((modified_ns for _, modified_ns, _ in directories.values()), default=0)
+        is_settled = changed_ns + TICK_NS < started_ns
+        # A program may have thousands of modules, which are too many to check after each call.
+        data_files = {path: stamp for path, stamp in files.items() if not path.endswith(".py")}
+        self._settled = directories | data_files if is_settled else {}
+        return files
 
 
-def _read_ctime_ns(path: str) -> int:
-    with suppress(OSError):  # Another worker's call has just removed the file.
-        return os.lstat(path).st_ctime_ns
-    return 0
+def _claim_copy(unpacked: Path) -> tuple[Path, int]:
+    """Copy a tree for this process, and return the copy with the descriptor of its lock.
+
+    The copy takes the place of one whose process has exited, so there are never more copies than workers.
+    """
+    for number in count():
+        copy = unpacked.with_name(f"worker-{number}")
+        lock = os.open(f"{copy}.lock", os.O_RDWR | os.O_CREAT, 0o600)
+        try:
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            break
+        except BlockingIOError:
+            os.close(lock)
+
+    shutil.rmtree(copy, ignore_errors=True)
+    shutil.copytree(unpacked, copy, copy_function=_link_or_copy, dirs_exist_ok=True)
+    return copy, lock
+
+
+def _link_or_copy(source: str, target: str) -> None:
+    if os.path.getsize(source) >= LINKED_BYTES:
+        with suppress(OSError):  # The file system may have no hard links.
+            os.link(source, target)
+            return
+    shutil.copy2(source, target)
+
+
+def _read_stamp(path: str) -> Stamp:
+    with suppress(OSError):  # A thread or another rank has just removed the file.
+        status = os.lstat(path)
+        return status.st_size, status.st_mtime_ns, status.st_ino
+    return 0, 0, 0

@@ -18,7 +18,7 @@ from ...protocol.bundles import Reference, reference_in
 from ...protocol.headers import BUNDLE, STATE
 from ...protocol.log_lines import NOTE
 from ..tasks.current_job import Running, running_call
-from .bundles import fetch_bundle, may_import_script, script_path_of
+from .bundles import fetch_bundle, may_import_script, protect_output_files, script_path_of
 from .listed_values import buffer_of
 
 if TYPE_CHECKING:
@@ -48,6 +48,7 @@ class Entered(NamedTuple):
     bundle: Bundle
     cache: Path
     keep_state: Callable[[], None]
+    tree: Path | None  # the directory with the unpacked files, or None if this host has the program's files
 
 
 class Programs:
@@ -180,7 +181,7 @@ class Programs:
             from ...capture.objects.unpickling import Namespace
 
             space = Namespace()
-            if self.entered is not None and (path := script_path_of(self.entered.bundle, self.entered.cache)):
+            if self.entered is not None and (path := script_path_of(self.entered.bundle, self.entered.tree)):
                 space.module.__file__ = path
                 if may_import_script(self.entered.bundle, path):
                     # Without a spec, the processes that `multiprocessing` spawns import the script from `__file__`.
@@ -237,16 +238,22 @@ def _bundle_of(running: Running, reference: Reference) -> Bundle:
 
 
 def _compare_files(running: Running, reference: Reference, module: str) -> None:
-    """Write a warning to the job's log if the pool's own modules differ from the submitter's copies."""
+    """Write a warning to the job's log if the pool's own modules differ from the submitter's copies.
+
+    Also keep the pool's modules from emptying the submitter's output files.
+    """
     from ...capture.code.bundle import digest_of
 
     try:
-        program_modules = _bundle_of(running, reference).modules
+        bundle = _bundle_of(running, reference)
     except (InvalidArgument, PermissionDenied) as error:
         running.log(
             [f"{NOTE}{_describe_pool()} runs its own files, and cannot compare them with the program's: {error}"]
         )
         return
+
+    protect_output_files(bundle)
+    program_modules = bundle.modules
 
     # Compare the modules that the pool can reach from the called `module`, as far as the bundle has them too.
     top = module.partition(".")[0]

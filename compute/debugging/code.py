@@ -47,8 +47,8 @@ def use_bundle(bundle: Bundle, digest: str, is_current: bool) -> Iterator[None]:
     with TemporaryDirectory(prefix="penstock-debug-") as cache, _restore_process(top_modules), remembering_tasks():
         # Start without hooks, and load the bundle as a worker process would. There is no pool code to replace (None).
         hooks.registered.clear()
-        enter(bundle, Path(cache), None)
-        programs.entered = Entered(digest, bundle, Path(cache), lambda: None)
+        tree = enter(bundle, Path(cache), None)
+        programs.entered = Entered(digest, bundle, Path(cache), lambda: None, tree)
         yield
 
 

@@ -5,6 +5,7 @@ bundle by its digest. The header TARGET names a task in the bundle, as "module:n
 """
 
 from collections.abc import Callable
+from pathlib import Path
 from typing import Any
 
 from ...capture.code.frozen import FrozenModules
@@ -108,6 +109,11 @@ class BundledJobs:
         finally:
             programs.compare_libraries()
 
+    def _claim_tree(self, unpacked: Path) -> Path:
+        """Return the directory in which this process finds the unpacked files, and watch what calls write there."""
+        programs.lost_files = LostFiles(unpacked, is_shared=self._settings.is_for_bundle)
+        return programs.lost_files.tree
+
     def _enter(self, reference: Reference, running: Running, keep_state: Callable[[], None]) -> None:
         """Fetch a bundle, and make this process import its modules. Then call `keep_state`, as `prepare` describes.
 
@@ -122,12 +128,10 @@ class BundledJobs:
             ) from error
 
         cache = self._settings.cache_of(reference.digest)
-        tree = enter(bundle, cache, self._pool_finder)  # The directory with the unpacked files, or None.
-        file_count = len({path for path, _ in (*bundle.modules.values(), *bundle.files)})
-        # Watch for unpacked files that get deleted, and for changes to the files that jobs read.
-        programs.lost_files = None if tree is None else LostFiles(tree, file_count)
+        tree = enter(bundle, cache, self._pool_finder, self._claim_tree)
+        # Watch for changes to the files that jobs read.
         self._read_files = None if bundle.only_for else ReadFiles([self._settings.folder])
-        programs.entered = Entered(reference.digest, bundle, cache, keep_state)
+        programs.entered = Entered(reference.digest, bundle, cache, keep_state, tree)
         self._digest = reference.digest
 
         if self._settings.module and not bundle.is_isolated:

@@ -100,6 +100,8 @@ class CallScope:
             else:
                 warn_of_communicators(running, ranks.comm, call.function, call.inputs)
 
+        if programs.lost_files is not None:
+            programs.lost_files.begin(running)
         self._call = call
         self._has_begun = True
         if ranks is None:
@@ -130,6 +132,8 @@ class CallScope:
             # Turn the function's exception, or a value that is not allowed, into the failure of the call's first job
             # (index 0).
             try:
+                if programs.lost_files is not None:
+                    error = _add_lost_files(error, programs.lost_files.end(self._running))
                 if error is not None or self._guard is not None:
                     self._leave_function(call, error)
                 self._check_value(call)
@@ -144,15 +148,12 @@ class CallScope:
                 self._finish_record(call)
             return True
         finally:
-            # Whatever the outcome, warn if this worker differs from the submitting program, or has lost files of its
-            # bundle.
+            # Whatever the outcome, warn if this worker differs from the submitting program.
             if self._recorder is not None:
                 self._recorder.close()
             if self._loader.is_of_program:
                 programs.compare_state()  # The call may have imported more modules.
                 programs.compare_libraries()
-            if programs.lost_files is not None:
-                programs.lost_files.warn(self._running)
 
     def _leave_function(self, call: LoadedCall, error: BaseException | None) -> None:
         """End the guard of an MPI call, and raise the function's exception if there is one."""
@@ -302,6 +303,16 @@ class CallScope:
     def _store_record(self) -> None:
         if self._recorder and self._record and self._is_sent and not self._call.encoder.is_pickled:
             self._recorder.store(self._record)
+
+
+def _add_lost_files(error: BaseException | None, loss: Exception | None) -> BaseException | None:
+    """Return the exception of a call that may have lost files. A call that has failed keeps its own exception."""
+    if loss is None:
+        return error
+    if error is None or (isinstance(error, SystemExit) and error.code in (0, None)):  # An MPI rank may end like this.
+        return loss
+    error.add_note(str(loss))
+    return error
 
 
 def _has_refused_arguments(function: Callable[..., Any], error: BaseException) -> bool:

@@ -27,6 +27,7 @@ def start_calling(settings: PoolSettings, origin: JobOrigin) -> Calling:
     Failures in a local executor's pool are not logged, because its futures carry the errors.
     """
     garbage.clears_frames = True
+    origin.saves_output = settings.logs_prints
     calling = Calling(origin, Hooks(), FailureLog() if settings.logs_prints else None)
     adopt(calling, settings)
     return calling

@@ -73,6 +73,7 @@ class JobOrigin:
         self.ending = ending
         self.endpoints = endpoints
         self.result_max = result_max
+        self.saves_output = False  # Whether executors read what their calls print from the broker. See `transcript.py`.
         self.tracing = tracing
         # While a job is being debugged, the values that it saves stay in this dictionary instead of the broker.
         self.local_values: dict[str, bytes] | None = None

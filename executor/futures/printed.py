@@ -1,19 +1,53 @@
 """Forwarding of what an executor's calls print in the pool, by reading the logs of their jobs."""
 
+import logging
 import sys
-from collections.abc import Collection, Sequence
+import time
+import zlib
+from collections.abc import Collection, Iterable, Sequence
 from contextlib import suppress
-from typing import Final
+from itertools import islice
+from typing import Any, Final
 
 from ...client.connection.operations import search_jobs
 from ...client.connection.steps import AllOf, Steps
 from ...client.session.request import Request
 from ...client.types.job_ids import parse_id
 from ...common.warnings import warn
+from ...protocol.headers import is_plain_call
 from ...protocol.job_status import JobStatus
 from ...protocol.log_lines import NOTE, STDERR
 
+log = logging.getLogger("penstock")
+
 CONCURRENT_REQUESTS: Final = 100  # the number of job logs that are requested concurrently
+
+
+class _Printed:
+    """What has been printed of one job's output. `log_count` is the position in its log."""
+
+    def __init__(self) -> None:
+        self.log_count = 0
+        self.has_gap = False
+        self.next_read_s = 0.0  # when the transcript of the running job may be read again
+        # The number and the checksum of the lines, without the pool's warnings, which a transcript may lack.
+        self.count = 0
+        self._checksum = 0
+
+    def add(self, lines: Iterable[str]) -> None:
+        for line in lines:
+            if not line.startswith(NOTE):
+                self.count += 1
+                self._checksum = zlib.crc32(f"{line}\n".encode(errors="replace"), self._checksum)
+
+    def skip(self, lines: list[str]) -> list[str]:
+        """Return a job's whole output without the printed lines. If it does not start with them, start again."""
+        output = [line for line in lines if not line.startswith(NOTE)]
+        start = _Printed()
+        start.add(islice(output, self.count))
+        if start._checksum != self._checksum:
+            self.count = self._checksum = 0
+        return [*(line for line in lines if line.startswith(NOTE)), *output[self.count :]]
 
 
 class LogPrinter:
@@ -22,7 +56,7 @@ class LogPrinter:
     def __init__(self, queue: str, prints: bool) -> None:
         self._queue = queue
         self._prints = prints
-        self._printed: dict[int, int] = {}  # job offset -> number of lines printed so far
+        self._printed: dict[int, _Printed] = {}  # by the offset of a running job
         self._notes: set[str] = set()
 
     def show_running(self, offsets: Collection[int]) -> Steps[None]:
@@ -44,17 +78,63 @@ class LogPrinter:
             yield AllOf(requests)
 
             for offset, request in zip(chunk, requests, strict=True):
-                lines = request.body["lines"]
-                dropped = request.body["dropped"]  # the number of earlier lines that the broker has not kept
-                printed_count = self._printed.pop(offset, 0)
-                if dropped > printed_count:
-                    self._print_line(
-                        f"{STDERR}... {dropped - printed_count} lines of {self._queue}/{offset} were left out"
-                    )
-                for line in lines[max(0, printed_count - dropped) :]:
-                    self._print_line(str(line))
-                if not has_ended and lines:
-                    self._printed[offset] = dropped + len(lines)
+                if request.body["lines"]:
+                    yield from self._show_job(offset, request.body, has_ended)
+
+    def _show_job(self, offset: int, details: dict[str, Any], has_ended: bool) -> Steps[None]:
+        """Print the new lines of one job. `details` is its `job_info`."""
+        from ...compute.tasks import transcript  # Most calls print nothing.
+
+        printed = self._printed.setdefault(offset, _Printed())
+        dropped = details["dropped"]  # the number of earlier lines that the broker has not kept
+        lines = [*map(str, details["lines"][max(0, printed.log_count - dropped) :])]
+        if dropped > printed.log_count:
+            lines.insert(0, transcript.GAP)
+
+        # The rest of an incomplete log is in the call's transcript.
+        if self._prints and is_plain_call(details["task"]) and not transcript.is_complete(lines):
+            if not has_ended:
+                yield from self._show_transcript(offset, details, printed)
+                return
+            if transcript.SAVED_NAME in details["saved"]:
+                lines = printed.skip((yield from transcript.read_whole_output(self._queue, offset, details)))
+
+        self._print_lines(offset, lines, printed)
+        if has_ended:
+            del self._printed[offset]
+        else:
+            printed.log_count = dropped + len(details["lines"])
+
+    def _show_transcript(self, offset: int, details: dict[str, Any], printed: _Printed) -> Steps[None]:
+        """Print the new lines in the transcript of a running job, unless it has been read recently."""
+        from ...compute.tasks import transcript
+
+        if time.monotonic() >= printed.next_read_s:
+            lines = yield from transcript.read_transcript(self._queue, offset, details)
+            printed.next_read_s = time.monotonic() + transcript.copy_interval_s(sum(map(len, lines)))
+            if sum(not line.startswith(NOTE) for line in lines) > printed.count:
+                self._print_lines(offset, printed.skip(lines), printed)
+
+    def _print_lines(self, offset: int, lines: Sequence[str], printed: _Printed) -> None:
+        from ...compute.tasks.transcript import is_gap
+
+        printed.add(lines)
+        for line in lines:
+            if is_gap(line):
+                self._report_gap(offset, printed)
+            else:
+                self._print_line(line)
+
+    def _report_gap(self, offset: int, printed: _Printed) -> None:
+        if self._prints and not printed.has_gap:
+            printed.has_gap = True
+            log.error(
+                "some of the lines that job %s/%d has printed are missing here, and are only in the pool's log. A "
+                "function's output arrives whole up to 64 MiB. A task, an MPI call, a study's call or a call that is "
+                "killed keeps only its latest 1,000 lines, up to 64 KiB. Return more text as the result, or write it "
+                "to a file.",
+                self._queue, offset,
+            )  # fmt: skip
 
     def _print_line(self, line: str) -> None:
         """Issue a pool's warning (a line with the prefix NOTE) once, or print any other line if `prints` is true."""

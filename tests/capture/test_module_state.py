@@ -532,13 +532,6 @@ def test_the_script_does_not_overwrite_what_calls_have_logged_in_its_new_file(sa
 
 
 @pytest.mark.long
-def test_a_file_that_each_worker_would_empty_on_import_gets_a_warning(desk):
-    desk.write("table.py", "FILE = open('rows.csv', 'w')\ndef add(): print(1, file=FILE, flush=True)")
-    done = desk.python("import penstock, table\nwith penstock.Executor.local() as it: it.submit(table.add).result()")
-    assert "opens table.FILE again" in done.stderr
-
-
-@pytest.mark.long
 def test_what_an_initializer_assigns_to_a_global_does_not_replace_its_old_value_elsewhere(same):
     same("""
         import http, math

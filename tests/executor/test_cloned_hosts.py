@@ -19,7 +19,6 @@ SCRIPT = """
     from penstock.client.code import program
 
     def scale(x):
-        open("result.txt", "w").close()
         return x * int(open("factor.txt").read())
 
     if sys.argv[1] == "clone":  # The inodes are equal, but the program is on another host's own disk.
@@ -36,14 +35,12 @@ SCRIPT = """
 
 
 @pytest.mark.slow
-def test_only_a_clone_gets_the_files_of_the_program_and_a_warning_about_its_output(desk):
+def test_only_a_clone_gets_the_files_of_the_program(desk):
     desk.write("script.py", SCRIPT)
     desk.pool("--allow=*", "--no-mpi")
-    for disk, result, is_kept in ("clone", "30\n", False), ("shared", "50\n", True):
+    for disk, result in ("clone", "30\n"), ("shared", "50\n"):
         desk.write("factor.txt", "3")
-        done = desk.run(sys.executable, "script.py", disk)
-        assert (done.stdout, (desk.directory / "result.txt").exists()) == (result, is_kept)
-        assert ("into a temporary directory" in done.stderr) != is_kept
+        assert desk.run(sys.executable, "script.py", disk).stdout == result
 
 
 @pytest.mark.parametrize(
