@@ -19,7 +19,6 @@ from laws.values.source import Draw
 
 from penstock.cli.main import run
 from penstock.common.errors import InvalidArgument
-from penstock.common.spreadsheets.csv_writer import CELL_MAX, CUT_SUFFIX
 from penstock.common.text.json_values import LABELS_DROPPED, jsonable
 from penstock.protocol import arrays, values
 
@@ -175,9 +174,10 @@ def test_a_value_comes_out_whole(kind, shape, client, queue, command, web, tmp_p
     assert web.get(f"/v1/jobs/{id}/result").json()["value"] == served
     assert web.get(f"/jobs/download?queue={queue}").json()["result"] == served
     text = printed if isinstance(printed, str) else json.dumps(printed)
+    csv.field_size_limit(max(csv.field_size_limit(), len(text) + 1))
     for saved in out("job", "result", queue, "--csv", "-"), web.get(f"/jobs/{id}/table.csv").text:
         (cell,) = (it["result"].removeprefix("'").replace("TRUE", "true") for it in records(saved))
-        assert (cell[:CELL_MAX], bool(CUT_SUFFIX.search(cell))) == (text[:CELL_MAX], len(text) > CELL_MAX)
+        assert cell == text
     said = command("job", "result", queue, "--parquet", str(tmp_path / "saved")).err
     (stored,) = parquet.read_table(tmp_path / "saved")["result"].to_pylist()
     assert (json.loads(stored) if "hold JSON: result" in said else jsonable(stored)) == printed

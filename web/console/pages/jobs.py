@@ -13,7 +13,7 @@ from ....client.jobs.outcomes import JobOutcome
 from ....client.jobs.summaries import count_matches
 from ....client.types.job_ids import parse_id
 from ....client.types.job_search import JobFilter, JobPage, JobRow
-from ....common.errors import InvalidArgument, ProtocolError
+from ....common.errors import InvalidArgument, ProtocolError, TooLarge
 from ....common.units import duration_ms
 from ....protocol.job_status import SEARCHED, UNFINISHED, JobStatus
 from ....protocol.limits import ITEMS_MAX
@@ -254,7 +254,7 @@ def _format_lines(jobs: Sequence[JobRow], outcomes: Sequence[JobOutcome]) -> str
     for outcome in outcomes:
         try:
             results[outcome.id] = {"result": outcome.value}
-        except ProtocolError as error:  # The response has started, so its status cannot report this.
+        except (ProtocolError, TooLarge) as error:  # The response has started, so its status cannot report this.
             results[outcome.id] = {"reason": str(error)}
     return "".join(f"{json_text(convert_top_level(job) | results.get(job.id, {}))}\n" for job in jobs)
 
