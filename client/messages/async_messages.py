@@ -19,7 +19,6 @@ from .message import BaseMessage
 from .producer import BaseProducer, Producer
 from .receipt import AckReceipt, BaseAckReceipt, BaseReceipt, Receipt
 from .refusals import SENDER, find_sender
-from .tracked_sends import TASK_ACTOR, SendTracker
 
 
 class AsyncReceipt(BaseReceipt):
@@ -74,6 +73,9 @@ def _with_backpressure[**P](
             find_sender(id(task))
 
         receipt = method(self, *args, **kwargs)
+        if self._unconfirmed is receipt:
+            self._unconfirmed = None
+            await self._run(receipt._confirm())
         # Wait if too many batches are in flight, or if too many wait behind a refused batch (they are *parked*).
         if self._batcher.is_crowded or (self._batcher.parked and not self._has_room()):
             await self._run(self._await_room())
@@ -101,6 +103,7 @@ class AsyncProducer(AsyncMethods, BaseProducer[AsyncReceipt], AsyncClosing):
     """
 
     RECEIPT = AsyncReceipt
+    _unconfirmed: BaseReceipt | None = None  # The receipt that the current `send` has to wait for before it returns.
 
     send = _with_backpressure(Producer.send)
     send_json = _with_backpressure(Producer.send_json)
@@ -110,6 +113,9 @@ class AsyncProducer(AsyncMethods, BaseProducer[AsyncReceipt], AsyncClosing):
     can_send = make_async(Producer.can_send)
     flush = make_async(Producer.flush)
     close = make_async(Producer.close)
+
+    def _confirm(self, receipt: BaseReceipt) -> None:
+        self._unconfirmed = receipt
 
     def _make_identify(self) -> Callable[[], int]:
         return self._connection.identify_task
@@ -198,8 +204,8 @@ class AsyncConsumer(AsyncMethods, BaseConsumer[AsyncMessage, AsyncAckReceipt], A
         """Yield messages until `stop` is called. A timeout around `anext` does not end the iteration."""
         return _Messages(self)
 
-    def _make_tracker(self) -> SendTracker:
-        return SendTracker(TASK_ACTOR, self._connection.identify_task)
+    def _make_identify(self) -> Callable[[], int]:
+        return self._connection.identify_task
 
     ack = make_async(Consumer.ack, AsyncAckReceipt)
     ack_many = make_async(Consumer.ack_many, AsyncAckReceipt)

@@ -32,7 +32,7 @@ from .leaving import unless_abandoned
 from .message import BaseMessage, runs_of
 from .prefetch import Prefetcher
 from .receipt import BaseAckReceipt, make_timeout
-from .tracked_sends import THREAD_ACTOR, Outputs, SendTracker, Trail
+from .tracked_sends import Outputs, Trail, open_tracker
 
 # A task filter: a list of task names (None matches jobs without a task), a list for each queue, or None for all jobs.
 type TaskNames = Sequence[str | None] | Mapping[str, Sequence[str | None] | None] | None
@@ -87,15 +87,17 @@ class BaseConsumer[M: BaseMessage, R: BaseAckReceipt](metaclass=HidingGuesses):
         self._unsettled = UnsettledMessages(self._held_acks, lease_ms)
         self._outer_error: BaseException | None = None  # the exception that was being handled when the consumer started
 
-    def _make_tracker(self) -> SendTracker:
-        return SendTracker(THREAD_ACTOR, threading.get_ident)
+    def _make_identify(self) -> Callable[[], int]:
+        """Return a function that identifies the calling thread or task."""
+        return threading.get_ident
 
     def _protect(self) -> None:
         """Let acks wait for earlier sends, and look after unsettled messages. Pools and Celery have their own rules."""
         self._outer_error = sys.exception()  # An error that is already being handled is not about any message.
         with self._lock:
-            tracker = self._connection.tracker = self._connection.tracker or self._make_tracker()
+            tracker = open_tracker(self._connection, self._make_identify())
             tracker.consumers.add(self)
+            tracker.process.add_receiver(tracker)
             self._prefetcher.tracker = tracker
             self._prefetcher.on_renewal = self._unsettled.review
             self._ack_sender.on_refused = self._unsettled.on_refused
@@ -344,18 +346,26 @@ class BaseConsumer[M: BaseMessage, R: BaseAckReceipt](metaclass=HidingGuesses):
     def _find_outputs(self, delivery: Delivery, first: int, end: int) -> Outputs | None:
         """Return the unconfirmed sends that an ack of the messages at the indexes [first, end) depends on."""
         tracker = self._prefetcher.tracker
-        if tracker is None or not tracker.has_sends:
+        if tracker is None or not (tracker.has_sends or tracker.process.logged_at):
             return None
         _, clock, receiver, _ = take = delivery.take_of(first)
         if end - first == 1 or take is delivery.take_of(end - 1):
             return tracker.find_outputs(clock, (receiver,))
         return tracker.find_outputs(clock, (*dict.fromkeys(delivery.take_of(index)[2] for index in range(first, end)),))
 
-    def _record_release(self, delivery: Delivery, first: int, end: int) -> None:
-        if (tracker := self._prefetcher.tracker) is not None and tracker.has_sends:
+    def _record_return(self, op: str, delivery: Delivery, first: int, end: int) -> None:
+        """Tell the tracker that the caller nacks, rejects or releases the messages at the indexes [first, end)."""
+        if (tracker := self._prefetcher.tracker) is None:
+            return
+        if tracker.process.logged_at:
+            tracker.record_settlement(delivery.take_of(first)[1])
+        if op == "release" and tracker.has_sends:
             tracker.record_release(
                 delivery.take_of(first)[1], {delivery.take_of(index)[2] for index in range(first, end)}
             )
+
+    def _has_redelivery(self) -> bool:
+        return any(delivery.has_redelivery for delivery in [*self._prefetcher.open.values()])
 
     def _find_oldest(self, trail: Trail | None) -> int | None:
         return self._prefetcher.find_oldest(trail)
@@ -425,8 +435,8 @@ class BaseConsumer[M: BaseMessage, R: BaseAckReceipt](metaclass=HidingGuesses):
                 if op in ("ack", "complete") and (pending_sends := self._find_outputs(delivery, first, end)):
                     settlements += self._held_acks.add(run, pending_sends, results)
                 else:
-                    if op == "release":
-                        self._record_release(delivery, first, end)
+                    if op not in ("ack", "complete"):
+                        self._record_return(op, delivery, first, end)
                     settlements += ack_sender.settle(op, run, args, results)
 
                 # Stop renewing a lease that has nothing left to settle.

@@ -32,6 +32,14 @@ Caller = tuple[object, int]
 _numbers = itertools.count()
 
 
+class Actor:
+    """The identity of a thread or task, which lives in its context and disappears with it."""
+
+    def __init__(self, ident: int) -> None:
+        self.ident = ident
+        self.receives = False
+
+
 class Sender:
     """A thread or asyncio task that sends. A task that it starts, as `wait_for` does, can flush on its behalf."""
 
@@ -61,6 +69,7 @@ class Batch:
         "log_index",
         "max_bytes",
         "max_messages",
+        "must_match",
         "number",
         "offset",
         "opened_ms",
@@ -107,6 +116,7 @@ class Batch:
         self.span: SendSpan | None = None  # the tracing span, or None if tracing is off
         self.is_checked = False  # true if Penstock itself sends the batch, and so will look at its receipt
         self.is_one_send = False  # true if index 0 and its receipt stand for all messages, as after `send_many`
+        self.must_match = False  # true if other content under its used key `once` is refused, instead of skipped
         self.senders: list[Sender] = []  # the threads or tasks that have added messages, until they know the outcome
         self.tracked: TrackedBatch | None = None  # set while acks may depend on the batch, and after a refusal
 
@@ -206,12 +216,20 @@ class BatchOwner(Protocol):
         """Note that each message of a batch is durable or finally refused."""
 
 
+class Stall(NamedTuple):
+    """Since when a lane has stored nothing, and the first refusal of that time."""
+
+    since_ms: int
+    error: PenstockError
+
+
 class Carrier(Protocol):
     """The interface of the `Lane` that sends a batch."""
 
     queue: str
     is_full: bool
     is_repeating: bool
+    stall: Stall | None
 
     @property
     def is_busy(self) -> bool: ...
@@ -229,11 +247,16 @@ class Carrier(Protocol):
 class Share:
     """The messages that one actor has added to one batch: their indexes, and the clock at each of them."""
 
-    __slots__ = ("callers", "clocks", "flushed", "indexes", "is_of_receiver", "reported", "sender", "tracked")
+    __slots__ = (
+        "actor", "callers", "claimed", "clocks", "flushed", "indexes", "is_of_receiver", "reported", "sender",
+        "tracked",
+    )  # fmt: skip
 
-    def __init__(self, tracked: TrackedBatch, is_of_receiver: bool, sender: int) -> None:
+    def __init__(self, tracked: TrackedBatch, actor: Actor, sender: int) -> None:
         self.tracked = tracked
-        self.is_of_receiver = is_of_receiver
+        self.actor = ref(actor)
+        self.is_of_receiver = actor.receives
+        self.claimed: set[int] = set()  # The indexes of the messages after which the actor has settled an input.
         self.sender = sender
         self.clocks: list[int] = []
         self.indexes: list[int] = []
@@ -258,6 +281,29 @@ class Share:
     def is_open(self) -> bool:
         """Whether the batch is unanswered, or a sender does not know of its refusal."""
         return not self.tracked.batch.done or not all(refusal.is_reported for refusal in self.find_refusals())
+
+    def end_linger(self) -> None:
+        """Send the batch without waiting for its `linger`, because the next input may depend on an ack behind it."""
+        if not self.tracked.batch.sent:
+            self.tracked.owner._end_linger(self.tracked.batch)
+
+    def make_owed(self) -> None:
+        """Record that the messages are outputs on which an ack depends, and make sure that they get sent.
+
+        If the batch was refused because one deduplication id was taken, and the application has not seen that, its
+        messages (`spare`) are sent again. The lane then splits them, so that the others are stored.
+        """
+        tracked = self.tracked
+        tracked.is_owed = tracked.has_own_ack = True
+        self.end_linger()
+        if (spare := tracked.spare) is not None and self.is_open:
+            retry = TrackedBatch(spare, tracked.owner, tracked.lane)
+            retry.shares = [self]
+            retry.is_owed = retry.has_own_ack = True
+            self.tracked = retry  # Other clients read this without the lock, so it changes first.
+            tracked.spare = None
+            tracked.is_atomic = False
+            tracked.owner._send(spare)
 
 
 class Refusal(NamedTuple):
@@ -303,6 +349,7 @@ class TrackedBatch:
         self.spare: Batch | None = None  # The messages, if a taken id has refused them before an ack depended on them.
         self.is_atomic = batch.is_one_send  # Whether the messages must be stored or refused together.
         self.is_owed = False  # Whether an ack depends on the batch.
+        self.has_own_ack = False  # Whether such an ack comes from a sender, or from a receive of a sender.
         self.is_bypassed = False  # Whether such an ack has gone ahead, so that only this process has the messages.
         self.is_asked = False  # Whether somebody is waiting for the outcome, so that the next refusal is final.
 
@@ -310,6 +357,11 @@ class TrackedBatch:
     def remaining(self) -> int:
         """The number of messages that have no outcome yet."""
         return len(self.batch.bodies) - self.cursor
+
+    @property
+    def is_loose(self) -> bool:
+        """Whether acks wait for the batch only because it may have their outputs (see `loose_sends.py`)."""
+        return self.is_owed and not (self.has_own_ack or any(share.is_of_receiver for share in self.shares))
 
     def has_receipt(self) -> bool:
         """Return whether the application has a receipt for this batch, and so may still ask for the outcome."""

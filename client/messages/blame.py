@@ -9,6 +9,8 @@ from ...common import errors
 from ...protocol.refusal_texts import parse_fullness, parse_unreadable
 
 MISSING_MS: Final = 25_000  # How long an output that nobody watches waits for a missing queue or right.
+# The session has already waited for `retry_for`, or cannot go on at all.
+OUTAGES: Final = errors.Timeout, errors.NoQuorum, errors.NotPrimary, errors.Closed, errors.Unauthenticated
 # Like most retryable errors, these errors are about the broker or the session.
 BROKER_ERRORS: Final = (
     errors.Unauthenticated, errors.LeaseLost, errors.SessionExpired, errors.InternalError, errors.Interrupted,

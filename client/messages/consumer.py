@@ -42,8 +42,8 @@ class Message(BaseMessage):
     def ack(self) -> AckReceipt:
         """Acknowledge the message, so that it is not delivered again, and return a receipt.
 
-        The ack waits in the background until the messages are durable that you have sent through the same client since
-        you received this message.
+        The ack waits in the background until the messages are durable that you have sent since you received this
+        message. That includes sends through other clients, and from threads and tasks that receive no messages.
 
         An acked job has no result. Use `complete` to store one. A queue remembers its last 10,000 ranges of acked jobs
         as `"done"`, and older jobs are `"expired"`.

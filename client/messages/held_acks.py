@@ -28,6 +28,7 @@ from .tracked_sends import Outputs, Receiver
 
 HELD_MAX: Final = 10_000  # With this many held acks, a consumer hands over no further messages.
 UNWATCHED_MS: Final = 50  # This replaces `REFUSAL_GRACE_MS` if the application has no receipt for a refused message.
+POLL_MAX_MS: Final = 100  # The longest pause between two looks at the sends of other threads, tasks and clients.
 RELEASED: Final = "goes back to its queue without a failure, because what was sent for it was refused"
 FAILED: Final = "has failed, because what was sent for it cannot be stored"
 SUSPECTED: Final = "will be delivered again, to find out for which message an output was sent that cannot be stored"
@@ -77,6 +78,9 @@ class HeldAcks:
         self._holds: dict[Hold, None] = {}  # All holds, as an ordered set.
         self._refused: list[Hold] = []  # The holds with a refused output, which wait for `settle_refused`.
         self._pending: dict[TrackedBatch, list[Hold]] = {}  # The calls that wait for a change of each batch.
+        self._polled: list[Hold] = []  # The holds that wait for the sends of other threads, tasks and clients.
+        self._poll_alarm = Alarm(self.connection, self._poll_loose)
+        self._poll_ms = 1
         # Python sets `last_exc` if the program is exiting with an exception.
         self._alarm = Alarm(
             self.connection, lambda: self.settle_refused(vars(sys).get("last_exc") if self._is_exiting else None)
@@ -127,9 +131,15 @@ class HeldAcks:
         """Return whether a hold may be sent, because all its outputs are durable.
 
         If an output is unanswered, the hold is checked again when that batch changes. If an output was refused, the
-        hold is left to `settle_refused`.
+        hold is left to `settle_refused`. Loose sends come first, and are left to `_poll_loose`.
         """
         outputs = hold.outputs
+        if outputs.loose is not None:
+            self._polled.append(hold)
+            self._poll_ms = 1
+            self._set_poll_alarm()
+            return False
+
         if (pending := outputs.find_pending(self.consumer)) is not None:
             if pending not in self._pending:
                 self._pending[pending] = []
@@ -149,10 +159,43 @@ class HeldAcks:
 
     def _on_batch_changed(self, tracked: TrackedBatch) -> None:
         """Send the acks that no longer have to wait, now that the state of this batch has changed."""
+        self._send_ready(self._pending.pop(tracked))
+
+    def _set_poll_alarm(self) -> None:
+        self._poll_alarm.set(self._poll_ms + len(self._polled) // 100)  # Looking at many holds takes time.
+
+    def _poll_loose(self) -> None:
+        """Pass on the holds whose loose sends are stored, and release those whose loose sends are lost."""
+        queues = self.consumer.queues
+        polled = self._polled
+        self._polled = []
+        ready = []
+        holds_by_reason = dict[str, list[Hold]]()
+        for hold in polled:
+            loose = hold.outputs.loose  # The holds of one ack share their outputs.
+            if loose is not None and not loose.poll(queues):
+                self._polled.append(hold)
+            elif loose is None or loose.error is None:
+                hold.outputs.loose = None
+                ready.append(hold)
+            else:
+                self.error = loose.error
+                self._release(hold)
+                self._remove([hold], [_make_failure(hold.delivery, loose.error)])
+                holds_by_reason.setdefault(f"{RELEASED}: {loose.error}", []).append(hold)
+
+        self._send_ready(ready)
+        _log_decisions(holds_by_reason)
+        if self._polled:
+            self._poll_ms = min(self._poll_ms + 1 + self._poll_ms // 4, POLL_MAX_MS)
+            self._set_poll_alarm()
+
+    def _send_ready(self, holds: list[Hold]) -> None:
+        """Send those of these holds whose outputs are durable."""
         # Group the holds that may be sent, so that plain acks of consecutive messages are sent together.
         runs: list[list[Hold]] = []
         previous = None
-        for hold in filter(self._check_hold, self._pending.pop(tracked)):
+        for hold in filter(self._check_hold, holds):
             if (
                 previous
                 and previous.delivery is hold.delivery
@@ -211,6 +254,9 @@ class HeldAcks:
         """Send the open batches that acks wait for. With `is_final`, do not repeat them after their next refusal."""
         for tracked in dict.fromkeys(share.tracked for hold in self._holds for share in hold.outputs.shares):
             tracked.hasten(is_final)
+        for hold in self._polled if is_final else ():
+            if hold.outputs.loose is not None:
+                hold.outputs.loose.hasten()
 
     def count_with_receipts(self) -> int:
         """Return how many held messages have an output whose receipt the application keeps."""
@@ -303,9 +349,7 @@ class HeldAcks:
         """
         delivery = hold.delivery
         if not candidate_count:
-            # Without a working connection and lease, the end of the lease returns the messages anyway.
-            if self.connection.stands and not delivery.lost_reason:
-                self.sender._gather("release", delivery, hold.first, hold.end, {}, None)
+            self._release(hold)
             return RELEASED
 
         if candidate_count == 1 and self._is_only_input(hold, cause):
@@ -315,6 +359,11 @@ class HeldAcks:
         # The broker finds the culprit among several messages when their lease ends, as after a crash.
         self.suspects[delivery] = None
         return SUSPECTED
+
+    def _release(self, hold: Hold) -> None:
+        # Without a working connection and lease, the end of the lease returns the messages anyway.
+        if self.connection.stands and not hold.delivery.lost_reason:
+            self.sender._gather("release", hold.delivery, hold.first, hold.end, {}, None)
 
     def _end_suspected_leases(self) -> None:
         for delivery in [*self.suspects]:

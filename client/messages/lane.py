@@ -23,8 +23,8 @@ from ..connection.base_connection import BaseConnection
 from ..connection.steps import Deadline, Steps, Wait
 from ..session.request import Request
 from .backlog import Backlog
-from .batch import Append, Batch, TrackedBatch, join_batches
-from .blame import MISSING_MS, never_fits
+from .batch import Append, Batch, Stall, TrackedBatch, join_batches
+from .blame import MISSING_MS, OUTAGES, never_fits
 from .large_messages import NO_LIMIT, Oversize, find_oversize
 from .refusals import REFUSAL_GRACE_MS, WARN_INTERVAL_MS
 
@@ -33,8 +33,6 @@ PAUSE_MAX_MS: Final = 1_000
 JOINED_BYTES: Final = 4 << 20
 BUSY_BATCHES: Final = 4  # With so many waiting batches, it pays to ask for the queue's limits.
 LIMITS: Final = "max_messages", "max_bytes", "max_message"
-# The session has already waited for `retry_for`, or cannot go on at all.
-OUTAGES: Final = errors.Timeout, errors.NoQuorum, errors.NotPrimary, errors.Closed, errors.Unauthenticated
 WAITING_WARNING: Final = "messages for %r were refused, so they and the acks after them wait: %s"
 CIRCULAR_WARNING: Final = (
     "messages for %r wait in memory, and are lost if the program ends, because the acks of that queue go ahead to make "
@@ -49,7 +47,7 @@ log = logging.getLogger("penstock")
 
 
 class Inputs(Protocol):
-    """What a lane has to know about the messages that its client receives."""
+    """What a lane has to know about the messages that its process receives."""
 
     @property
     def is_stopping(self) -> bool: ...
@@ -88,6 +86,7 @@ class Lane:
         self._backlog = Backlog()  # Measures the memory of the batches that wait after a refusal.
         self.is_repeating = False  # True from a repeated refusal until the lane is empty.
         self.is_full = False  # Whether the latest refusal was for a lack of room in the queue.
+        self.stall: Stall | None = None  # Set from a pause until the lane stores something or is idle.
         self._is_refused = False  # Whether a refusal, other than an expired session, came since the lane was idle.
         self._connection = connection
         self._inputs = inputs
@@ -234,7 +233,7 @@ class Lane:
                 self._body_limit = NO_LIMIT
                 self._request_size = self._connection.session.max_batch
                 self._pause_ms = PAUSE_MIN_MS
-                self._missing_since_ms = None
+                self._missing_since_ms = self.stall = None
 
         self._advance()
 
@@ -244,7 +243,7 @@ class Lane:
         self._request_size = max(self._request_size, 2 * count if self._may_grow else count)
         self._may_grow = True
         self._pause_ms = PAUSE_MIN_MS
-        self._missing_since_ms = None
+        self._missing_since_ms = self.stall = None
 
         head = group[0]
         offset = request.body["offset"]
@@ -392,7 +391,7 @@ class Lane:
         """Handle an atomic batch that was refused because one of its deduplication ids is taken.
 
         If an ack depends on the batch, the messages with new ids must not be dropped, so the batch is split. If an ack
-        may still come, wait briefly for it. If the application can see the error, report the error instead.
+        may still come, wait briefly for it. If the sender may look at the error before an ack, report it instead.
         """
         # `parked_ms` is when the batch entered the backlog.
         waited_ms = self._connection.now_ms() - tracked.parked_ms if self.is_repeating else 0
@@ -401,13 +400,13 @@ class Lane:
         # The application may be watching a receipt. At first, the receipt may merely be in the hands of `send_many`.
         is_watched = waited_ms >= PAUSE_MIN_MS and tracked.has_receipt()
 
-        if tracked.is_owed and not tracked.has_receipt():
-            # No receipt can report the error, so send the batch in halves.
+        # The ack of an unrelated thread must not split the batch of a sender who checks the outcome.
+        if tracked.has_own_ack or (tracked.is_owed and not (tracked.is_asked or tracked.has_receipt())):
+            # An error would come too late for the ack, so send the batch in halves.
             tracked.is_atomic = False
             self._request_size = tracked.remaining // 2
             self._repeat([tracked])
-        elif tracked.is_owed or not self._may_be_owed(tracked):
-            # Either a receipt reports the error, or no ack can depend on the batch.
+        elif not self._may_be_owed(tracked):
             self._give_up(tracked, error)
         elif is_urgent or is_watched:
             # Report the error now, but keep a copy of the messages in case an ack comes to depend on them.
@@ -453,6 +452,7 @@ class Lane:
         The pause doubles each time, up to PAUSE_MAX_MS. A warning about the waiting batches is logged occasionally.
         """
         now_ms = self._connection.now_ms()
+        self.stall = self.stall or Stall(now_ms, error)
         # Make each producer send its open batch, so that those messages share the backlog's outcome and deadline.
         for owner in dict.fromkeys(tracked_batch.owner for tracked_batch in self._waiting):
             owner.send_open()
@@ -481,7 +481,8 @@ class Lane:
 
         An outage gives up all batches, and so does a large backlog while the program is stopping. Otherwise a batch is
         given up if a caller waits for it, if no ack can depend on it, or if a missing queue or right has held it up for
-        `MISSING_MS`.
+        `MISSING_MS`. Loose batches are given up once the lane has stored nothing for that long, because the acks that
+        wait for them may be the only way to make room.
         """
         # Track since when the errors have been of a kind that only an administrator can fix.
         if error.retryable or isinstance(error, errors.SessionExpired):
@@ -492,6 +493,7 @@ class Lane:
         # A blocked `send` would keep the program from stopping.
         must_give_up = isinstance(error, OUTAGES) or (self._backlog.is_heavy and self._inputs.is_stopping)
         oldest = self._inputs.find_oldest()
+        is_stalled = self.stall is not None and now_ms - self.stall.since_ms >= MISSING_MS
         to_give_up = dict[TrackedBatch, bool]()  # The value says whether the batch has waited for `MISSING_MS`.
         for tracked in self._waiting:
             # The wait counts from the first such error, or from when the batch entered the backlog, whichever is later.
@@ -499,7 +501,8 @@ class Lane:
                 self._missing_since_ms is not None
                 and now_ms - max(self._missing_since_ms, tracked.parked_ms) >= MISSING_MS
             )
-            if is_late or must_give_up or tracked.is_asked or not self._may_be_owed(tracked, oldest):
+            is_final = is_late or must_give_up or tracked.is_asked or (is_stalled and tracked.is_loose)
+            if is_final or not self._may_be_owed(tracked, oldest):
                 to_give_up[tracked] = is_late
 
         self._waiting = deque(batch for batch in self._waiting if batch not in to_give_up)

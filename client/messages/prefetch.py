@@ -276,7 +276,7 @@ class Prefetcher:
         ]
 
         # In each delivery, find the first matching message that is received but unsettled. Its byte in `settled` is 0.
-        for delivery in self.open.values():
+        for delivery in [*self.open.values()]:  # Other clients call this without the lock.
             index = -1
             while delivery.takes and (index := delivery.settled.find(0, index + 1, delivery.taken_count)) >= 0:
                 _, clock, receiver, _ = delivery.take_of(index)  # when and by whom the message was received

@@ -3,7 +3,7 @@
 `send` adds a message to the open batch, and `Batcher` decides when to send it. A batch is one `append` request, which
 the broker accepts or refuses as a whole. A message's receipt refers to its batch, and knows the offset once the batch
 is answered. `flush` and `close` raise any refusal that no receipt has reported, and the log gets it too. If
-the client has a consumer, batches leave through their queue's `Lane`, which repeats the batches that acks depend on.
+the process has a consumer, batches leave through their queue's `Lane`, which repeats the batches that acks depend on.
 The connection's *tracker* then records which acks wait for which sends, and each batch has a `TrackedBatch`.
 
 Messages share a batch only if they have the same *shape*, which is their send options. A batch is *parked* if it waits
@@ -51,7 +51,7 @@ from .in_order import PART_MAX, InOrder, Sent, args_of, split_bodies
 from .leaving import unless_abandoned
 from .receipt import BaseReceipt, Receipt, make_timeout
 from .refusals import REFUSAL_GRACE_MS, REFUSED_MAX, SENDER, WARN_INTERVAL_MS, Refusals, find_sender
-from .tracked_sends import SendTracker, find_tracker
+from .tracked_sends import find_tracker, open_tracker
 
 if TYPE_CHECKING:
     from .large_messages import Resender
@@ -93,6 +93,16 @@ def _append(
     if connection.is_impatient:  # The default client's requests get a deadline, so that they fail soon in an outage.
         connection.limit(request)
     connection.ask(request)
+
+
+def _make_key_error(once: str, queue: str) -> InvalidArgument:
+    """Return the refusal of a message whose idempotency key was used for another message."""
+    error = InvalidArgument(
+        f"the message for {queue!r} was not stored: once={once!r} was used with other content, options or queue",
+        'give each message its own key, as in once=f"invoice-{number}"',
+    )
+    error._blames_input = False
+    return error
 
 
 class _JsonEncoder:
@@ -146,6 +156,7 @@ class BaseProducer[R: BaseReceipt](metaclass=HidingGuesses):
         self._refused = Refusals()
         self._resender: Resender | None = None  # The first message that is too large for the queue creates it.
         self._identify = self._make_identify()
+        self._tracker = open_tracker(connection, self._identify)
         self._waits_later = False  # true for the producer of an executor, which reads all its receipts
         self._next_warning_ms = 0  # the earliest time for the next warning about refusals
         at_exit.register()
@@ -156,8 +167,7 @@ class BaseProducer[R: BaseReceipt](metaclass=HidingGuesses):
         from .lane import Lane
 
         connection = self.connection
-        tracker = find_tracker(self._connection)
-        assert tracker is not None
+        tracker = self._tracker
         if (lane := tracker.lanes.get(self.queue)) is None:
             lane = tracker.lanes[self.queue] = Lane(
                 connection, tracker, self.queue, partial(_append, connection, self.queue)
@@ -351,13 +361,20 @@ class BaseProducer[R: BaseReceipt](metaclass=HidingGuesses):
                 batch.senders += (sender,)
 
             # Let later acks wait for this message.
-            tracker: SendTracker | None = self._connection.tracker
-            if tracker is not None and not self._waits_later:
-                tracker.record_send(batch.tracked or TrackedBatch(batch, self, self._lane), index, receipt)
+            must_confirm = False
+            if self._tracker.is_active and not self._waits_later:
+                tracked = batch.tracked or TrackedBatch(batch, self, self._lane)
+                must_confirm = self._tracker.record_send(tracked, index, receipt)
             # Send the batch if it is due. Only a full batch, a first message or a `linger` can make it so.
             if batch.full or index == 0 or self._linger_ms:
                 self._on_message_added(index)
-            return receipt
+        if must_confirm:
+            self._confirm(receipt)
+        return receipt
+
+    def _confirm(self, receipt: BaseReceipt) -> None:
+        """Make the current send wait for its answer, and raise a refusal. The lock must not be held."""
+        self._connection.run(receipt._confirm())
 
     def _send_alone(self, body: bytes, header: Header, properties: Properties, once: str | None) -> R:
         """Send a message in a batch of its own, and return its receipt.
@@ -371,8 +388,13 @@ class BaseProducer[R: BaseReceipt](metaclass=HidingGuesses):
         batch = Batch(Shape({**shape.args, **dedup_args}, shape.clock))
         batch.bodies = [body]
         batch.times = [properties.time_ms]
+        # The output for a message that is delivered again may differ from the first, which rightly stands.
+        batch.must_match = once is not None and not self._may_repeat_output()
         batch.headers = None if header is None else [header]
         return self._send_batch(batch)
+
+    def _may_repeat_output(self) -> bool:
+        return self._tracker.is_active and any(tracker.has_redelivery for tracker in self._tracker.process.trackers)
 
     def _find_batch(self, shape: Shape | None, size: int) -> Batch:
         """Return the open batch if a message of `size` bytes may join it, and otherwise send it and open a new batch.
@@ -433,6 +455,7 @@ class BaseProducer[R: BaseReceipt](metaclass=HidingGuesses):
         # The broker's limit applies to the bodies alone.
         self._check_size(batch.size - MESSAGE_OVERHEAD * len(batch.bodies), len(batch.bodies))
 
+        must_confirm = False
         with self._lock:
             if self._batcher.open is not None:  # send the open batch first, to preserve the order of the messages
                 self._send(self._batcher.open)
@@ -449,7 +472,7 @@ class BaseProducer[R: BaseReceipt](metaclass=HidingGuesses):
                 batch.senders = [find_sender(self._identify())]
                 if tracker is not None:
                     batch.bodies = [*batch.bodies]  # The caller may reuse its list while the batch waits.
-                    tracker.record_send(TrackedBatch(batch, self, self._lane), 0, receipt)
+                    must_confirm = tracker.record_send(TrackedBatch(batch, self, self._lane), 0, receipt)
             elif tracker is not None and "jobs" not in batch.properties() and self._lane.is_busy:
                 # `send_all` must not overtake earlier sends that wait in the lane. Creating a `TrackedBatch` sets
                 # `batch.tracked`, which sends the batch through the lane. Job submissions bypass the lane.
@@ -458,6 +481,8 @@ class BaseProducer[R: BaseReceipt](metaclass=HidingGuesses):
             self._send(batch)
             if self._batcher.is_crowded or self._batcher.parked:
                 self._wait_for_room()
+        if must_confirm:
+            self._confirm(receipt)
         return receipt
 
     def _wait_for_room(self) -> None:
@@ -554,6 +579,11 @@ class BaseProducer[R: BaseReceipt](metaclass=HidingGuesses):
 
         `body` is the broker's reply. If there is an `error`, `refused_count` messages were not stored.
         """
+        # With tracing, a repeated message always differs in its trace ids.
+        if "differs" in body and batch.must_match and batch.span is None:
+            error = _make_key_error(batch.properties()["once"], self.queue)
+            refused_count = 1
+            body = NOT_STORED
         # The reply has "deleted" if the idempotency key `once` was used for another queue, or before this queue was
         # deleted. A submission of jobs has a warning of its own.
         if "deleted" in body and "jobs" not in batch.properties():
@@ -616,6 +646,10 @@ class Producer(SyncMethods, BaseProducer[Receipt], Closing):
     `can_send`. If you send between receiving a message and acknowledging it, the client repeats refused messages, and
     the ack waits for them. Any other refusal that you do not look at is logged.
 
+    This also holds for sends from other threads, tasks and clients of the process. If a thread or task that receives no
+    messages sends to a queue that stores nothing for 25 seconds, the refusal is final, and the acks that have waited
+    become releases. From then on, such sends of the client to that queue wait for their answer, and raise a refusal.
+
     With `send` and `send_json`, a message above the queue's `max_message` is refused alone. Only if a later batch is
     already stored is the rest of its batch refused too, to keep the order.
 
@@ -646,7 +680,9 @@ class Producer(SyncMethods, BaseProducer[Receipt], Closing):
             key: The ordering key. A queue with `ordered_by="key"` delivers one message of each key at a time.
             **options: The `SendOptions`, such as `priority`, `delay` or `ttl`, and the idempotency key `once`. If the
                 same user has sent a message with that key within 24 hours, nothing is sent, and the receipt has the
-                first offset.
+                first offset. If that message had other content or options, the receipt and `flush` raise
+                `InvalidArgument`, but an ack still stands. That check is left out with tracing, and while the process
+                handles a message that has been delivered before.
 
         Returns:
             A receipt, which gives the message's offset or raises the broker's refusal. If you do not check the receipt,
@@ -730,10 +766,9 @@ class Producer(SyncMethods, BaseProducer[Receipt], Closing):
             headers: A dictionary or `None` for each message.
             key: The ordering key of all the messages.
             **options: The `SendOptions` for all messages, except `id`. `ids`, `delays` and `dues` take one value for
-                each message. One id that is taken refuses the whole batch, and does not stop a service's ack, so wait
-                for the receipt before you ack. But if an ack waits for the batch, and you have neither kept its
-                receipt nor been given the refusal, the other messages are stored. Later messages may overtake them if
-                you ack more than a second after the refusal.
+                each message. One id that is taken refuses the whole batch. But if you ack a message before a receipt
+                or `flush` has given you that refusal, the other messages are stored, and later messages may overtake
+                them. The receipt still raises `AlreadyExists`.
 
         Raises:
             InvalidArgument: The batch is empty, or an option is invalid.
@@ -799,10 +834,8 @@ class Producer(SyncMethods, BaseProducer[Receipt], Closing):
     def flush(self, timeout: Duration | None = None) -> None:
         """Wait until all messages sent so far are durable.
 
-        An ack waits by itself for what its thread or task has sent through the same client. Call `flush` before the ack
-        if you send through a second client, or from a thread or task that neither receives nor acks. Call it before a
-        transaction or a job that must follow your messages, because those can overtake single sends and refused
-        batches.
+        An ack needs no `flush`, because it waits for the sends before it. Call `flush` before a transaction or a job
+        that must follow your messages, because those can overtake single sends and refused batches.
 
         Args:
             timeout: How long to wait. `None` waits as long as the client keeps retrying.

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Sequence
 from typing import Any, Protocol
 
-from ...common.errors import PenstockError, Timeout
+from ...common.errors import AlreadyExists, PenstockError, Timeout
 from ...common.units import Duration
 from ..connection.steps import Deadline, Steps, Wait
 from .ack_batcher import Settlement
@@ -74,6 +74,18 @@ class BaseReceipt:
         if batch.error is None and batch.tracked is None:  # The whole batch is stored, at consecutive offsets.
             return batch.offset + self._index
         return self._offset_or_raise()
+
+    def _confirm(self) -> Steps[None]:
+        """Wait for the reply, and raise a refusal. A taken id or key is left to the receipt and to `flush`."""
+        tracked = self._batch.tracked
+        if tracked is None:  # The message is stored already.
+            return
+        with self._producer._lock:
+            tracked.hasten(is_final=True)
+        yield Wait(self.done)
+        part = tracked.find_part(self._index) if tracked.parts else None
+        if part is not None and not isinstance(part.error, AlreadyExists):
+            self._offset_or_raise()
 
     def _offset_or_raise(self) -> int:
         batch = self._batch

@@ -10,10 +10,7 @@ from .batch import Batch, Sender
 REFUSED_MAX = 100  # the maximum number of refused batches to remember
 REFUSAL_GRACE_MS = 1_000  # the time that the application has to look at a refusal
 WARN_INTERVAL_MS = 60_000  # the time between two warnings about the same trouble
-TAKEN_ID_HINT: Final = (
-    "the batch's other messages are not stored either, and an ack of their input stands all the same: wait for the "
-    "receipt before the ack, or do not keep the receipt, or send each message with send()"
-)
+TAKEN_ID_HINT: Final = "the batch's other messages are not stored either: send each message with send(body, id=...)"
 
 SENDER: Final = ContextVar("penstock_sender", default=Sender(0))  # noqa: B039  # The default never sends.
 
@@ -42,9 +39,9 @@ def mark_error_seen(batch: Batch, index: int) -> None:
 
 
 def _list_hints(refused: Iterable[Batch]) -> list[str]:
-    """Return the advice for a service if a taken id has refused a whole `send_many`."""
-    tracked_batches = (batch.tracked for batch in refused if isinstance(batch.error, AlreadyExists) and batch.size > 1)
-    return [TAKEN_ID_HINT] * any(tracked is not None and tracked.is_atomic for tracked in tracked_batches)
+    """Return the advice if a taken id has refused a whole `send_many`."""
+    batches = (batch for batch in refused if isinstance(batch.error, AlreadyExists) and batch.size > 1)
+    return [TAKEN_ID_HINT] * any(batch.tracked is None or batch.tracked.is_atomic for batch in batches)
 
 
 class Refusals:
@@ -82,7 +79,7 @@ class Refusals:
         errors = {refusal.sender: refusal.error for share in shares for refusal in share.find_refusals()}
         batch.senders = [*dict.fromkeys(batch.senders)]
         for sender in batch.senders:
-            if (error := errors.get(sender.number) if shares else batch.error) is not None:
+            if (error := errors.get(sender.number) if errors else batch.error) is not None:
                 sender.refused[batch] = self, error
                 if len(sender.refused) > REFUSED_MAX:
                     del sender.refused[next(iter(sender.refused))]
@@ -133,4 +130,6 @@ class Refusals:
         hints += _list_hints(errors_by_batch)
         summary = type(first_error)(first_error.message, "; ".join(hints))
         summary.retryable = first_error.retryable
+        if all(error is not None and error._blames_input is False for error in errors_by_batch.values()):
+            summary._blames_input = False
         return summary, [*errors_by_batch]

@@ -4,23 +4,28 @@ Each thread or asyncio task has a **trail** of its unconfirmed sends. A logical 
 each send. An ack waits for what was sent since its message was received, by the receiver or by the caller of `ack`. A
 task that a receiver starts, as `asyncio.gather` does, shares the receiver's trail. Its context also says after which
 receive it was started, so that an output that can never be stored is not blamed on the message of a neighbouring task.
+`loose_sends.py` adds the sends of other threads, tasks and clients.
 
 An **actor** is a thread or task. A **share** is the messages that one actor has added to one batch. The **outputs** of
 a received message are the sends that its ack waits for. A task's **origin** identifies the receive after which it was
 started. A **lane** sends the batches of one queue, and repeats refused batches.
 """
 
+import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextvars import ContextVar
 from itertools import takewhile
-from typing import Final, Protocol
+from typing import TYPE_CHECKING, Final, Protocol
 from weakref import WeakKeyDictionary, WeakSet, WeakValueDictionary, ref
 
 from ...common.errors import AlreadyExists, PenstockError
 from ..connection.base_connection import BaseConnection
 from ..connection.steps import Deadline, Steps
-from .batch import Batch, BatchOwner, Caller, Carrier, Refusal, Share, TrackedBatch
+from .batch import Actor, Batch, BatchOwner, Caller, Carrier, Refusal, Share, TrackedBatch
 from .refusals import SENDER, find_sender
+
+if TYPE_CHECKING:
+    from .loose_sends import LooseOutputs
 
 
 class Receiver(Protocol):
@@ -37,16 +42,11 @@ class Receiver(Protocol):
     @property
     def queues(self) -> tuple[str, ...]: ...
 
+    def _has_redelivery(self) -> bool:
+        """Return whether a message is in hand that has been delivered before."""
+
     def _find_oldest(self, trail: Trail | None) -> int | None:
         """Return the clock of the oldest receive, by this trail or any, whose message is still in hand."""
-
-
-class Actor:
-    """The identity of a thread or task, which lives in its context and disappears with it."""
-
-    def __init__(self, ident: int) -> None:
-        self.ident = ident
-        self.receives = False
 
 
 THREAD_ACTOR: Final = ContextVar[Actor | None]("penstock_thread", default=None)
@@ -68,10 +68,11 @@ class Trail:
 class Outputs:
     """The messages in `shares` that were sent between two readings of the clock: a receive, and its ack.
 
-    `caller` is the task that acks. If it was started for this receive, `origin` is its origin.
+    `caller` is the task that acks. If it was started for this receive, `origin` is its origin. `loose` has the sends of
+    other threads, tasks and clients, while the ack has to wait for them.
     """
 
-    __slots__ = ("_bypassed", "caller", "origin", "shares", "since", "until")
+    __slots__ = ("_bypassed", "caller", "loose", "origin", "shares", "since", "until")
 
     def __init__(self, shares: list[Share], since: int, until: int) -> None:
         self.shares = shares
@@ -79,6 +80,7 @@ class Outputs:
         self.until = until
         self.caller: Caller | None = None
         self.origin: object = None
+        self.loose: LooseOutputs | None = None
         self._bypassed: tuple[TrackedBatch, ...] = ()  # The unanswered batches that the ack does not wait for.
 
     def find_pending(self, receiver: Receiver) -> TrackedBatch | None:
@@ -118,10 +120,16 @@ class Outputs:
 
 
 class SendTracker:
-    """The trails of one connection. A connection gets its tracker with its first consumer."""
+    """The trails of one connection. The tracker becomes active once any client of the process has a consumer."""
 
-    def __init__(self, variable: ContextVar[Actor | None], identify: Callable[[], int]) -> None:
-        self.clock = 0  # This advances with each receive and each send.
+    def __init__(self, connection: BaseConnection, identify: Callable[[], int]) -> None:
+        from .loose_sends import SendLog, find_process
+
+        variable = THREAD_ACTOR if identify is threading.get_ident else TASK_ACTOR
+        self.process = find_process()
+        self.log = SendLog(connection, self.process)
+        self.is_active = False
+        self.clock = 0  # The process's clock at the latest receive or send of this connection.
         self.has_sends = False
         self.consumers: WeakSet[Receiver] = WeakSet()
         self.lanes: WeakValueDictionary[str, Carrier] = WeakValueDictionary()  # By queue.
@@ -133,8 +141,24 @@ class SendTracker:
         self._trail = Trail(self._actor)
 
     @property
+    def is_receiving(self) -> bool:
+        return self.log.connection.dead is None and not all(consumer.closed for consumer in self.consumers)
+
+    @property
+    def has_redelivery(self) -> bool:
+        return self.is_receiving and any(consumer._has_redelivery() for consumer in self.consumers)
+
+    @property
     def is_stopping(self) -> bool:
+        """Whether a consumer of this client is stopping, or of any client if this client has no consumer."""
+        trackers = (self,) if self.consumers else self.process.trackers
+        return any(tracker.has_stopping_consumer for tracker in trackers)
+
+    @property
+    def has_stopping_consumer(self) -> bool:
         """Whether a consumer has been told to stop, and has not been closed yet."""
+        if self.log.connection.dead is not None:
+            return False
         return any(consumer._stopped and not consumer.closed for consumer in self.consumers)
 
     @property
@@ -157,7 +181,7 @@ class SendTracker:
         actor.receives = True
         # `_trail` caches the trail of the latest actor, and `_switch` looks up or creates any other trail.
         trail = self._trail if actor is self._actor else self._switch(actor)
-        trail.asked_at = self.clock = self.clock + 1
+        trail.asked_at = self.clock = self.process.tick()
         # Asyncio tasks that are started from now on inherit this receive as their origin.
         if self._has_tasks:
             _ORIGIN.set((id(trail), self.clock))
@@ -170,26 +194,36 @@ class SendTracker:
             self._variable.set(actor := Actor(self._identify()))
         return self._trail if actor is self._actor else self._switch(actor)
 
-    def record_send(self, tracked: TrackedBatch, index: int, receipt: object) -> None:
-        """Add the message at `index` of a batch to the caller's trail, so that later acks wait for it."""
+    def record_send(self, tracked: TrackedBatch, index: int, receipt: object) -> bool:
+        """Add the message at `index` of a batch to the caller's trail, so that later acks wait for it.
+
+        Return whether the send has to wait for its answer, because an unseen refusal has cost acks before.
+        """
         trail = self.find_trail()
         batch = tracked.batch
         # Removing and inserting the share moves it to the end, which keeps the trail in the order of the sends.
         share = trail.shares.pop(batch, None) or self._add_share(trail, tracked)
         trail.shares[batch] = share
 
-        self.clock += 1
+        self.clock = self.process.tick()
+        share.indexes.append(index)  # Other clients read the share without the lock, and start from `clocks`.
         share.clocks.append(self.clock)
-        share.indexes.append(index)
         if self._has_tasks:
             share.callers[index] = _ORIGIN.get(), SENDER.get().number
         tracked.receipts.append(ref(receipt))
+
+        is_watched = self.process.only_receiver != id(self)
+        if share.is_of_receiver and not is_watched:
+            return False
+        self.log.add(share, is_watched)
+        return bool(self.log.confirmed) and (tracked.lane.queue, share.is_of_receiver) in self.log.confirmed
 
     def find_outputs(self, since: int, receivers: tuple[Trail, ...]) -> Outputs | None:
         """Return the sends that the caller's ack has to wait for, or None if there are none.
 
         The acked messages were received by `receivers` from the clock `since` on. The sends of these receivers and of
-        the caller count, if they are unanswered or have a refusal that their sender has not seen.
+        the caller count, and so do loose sends, if they are unanswered or have a refusal that their sender has not
+        seen.
         """
         caller_trail = self.find_trail()
         # Collect the shares, going through each trail from its newest send back to the receive.
@@ -201,21 +235,35 @@ class SendTracker:
                 batch = share.tracked.batch
                 if not batch.done or (batch.error is not None and share.is_open):  # unanswered, or an unseen refusal
                     shares.append(share)
-        if not shares:
+        loose = self._find_loose(since, receivers) if self.process.logged_at > since else None
+        if not shares and loose is None:
             return None
 
         # Record that an ack depends on these batches (they are *owed*), starting with the oldest.
         for share in shares if len(shares) == 1 else reversed(shares):
-            if not share.tracked.is_owed:
-                _make_owed(share)
+            if not share.tracked.has_own_ack:
+                share.make_owed()
 
         outputs = Outputs(shares, since, self.clock)
+        outputs.loose = loose
         # With asyncio, record which task acks, and whether it was started for this receive.
         if self._has_tasks:
             outputs.caller = (origin := _ORIGIN.get()), find_sender(self._identify()).number
             if origin == (id(receivers[0]), since):
                 outputs.origin = origin
         return outputs
+
+    def _find_loose(self, since: int, receivers: tuple[Trail, ...]) -> LooseOutputs | None:
+        """Return the logged sends that the caller's ack has to wait for, and claim the caller's sends."""
+        actors = {ref(self._actor), *(trail.actor for trail in receivers)}
+        self.record_settlement(since)
+        return self.process.find_outputs(self.log, since, actors)
+
+    def record_settlement(self, since: int) -> None:
+        """Note that the caller settles a message that was received at the clock `since`."""
+        self.find_trail()
+        if not self._actor.receives:
+            self.process.claim(self._actor, since)
 
     def record_release(self, since: int, receivers: set[Trail]) -> None:
         """Link the unanswered outputs of a released message, so that a refusal leaves no gap among them.
@@ -256,6 +304,7 @@ class SendTracker:
                 continue
             if is_closing:
                 del trail.shares[batch]
+                self.log.discard(share)
                 continue
             # The trail's owner learns of the refusals of all its tasks, and any other task only of its own.
             senders = {refusal.sender for refusal in share.find_refusals()} if is_own_trail else {sender}
@@ -266,17 +315,24 @@ class SendTracker:
     def _may_be_for_message_in_hand(self, batch: Batch, trail: Trail) -> bool:
         """Return whether a batch's refused messages may have been sent for a message that the caller has in hand."""
         is_receiver = self._actor.receives
-        since = self.find_oldest(trail if is_receiver else None)
+        since = self.process.find_oldest(self._actor if is_receiver else None)
         return batch.is_checked or any(
             any(share.find_refusals(share.between(since, self.clock)))
             for share in (batch.tracked.shares if batch.tracked else ())
             if share is trail.shares.get(batch) or not (is_receiver and share.is_of_receiver)
         )
 
-    def find_oldest(self, trail: Trail | None = None) -> int:
+    def find_oldest(self) -> int:
         """Return the clock at which the oldest unsettled message was received. No ack can need an earlier send."""
+        return self.process.find_oldest()
+
+    def find_local_oldest(self, actor: Actor | None) -> int | None:
+        """Return the clock of this client's oldest receive in hand, by this actor or any. This needs no lock."""
+        trail = None if actor is None else self._trails.get(actor)
+        if self.log.connection.dead is not None or (actor is not None and trail is None):
+            return None
         clocks = (consumer._find_oldest(trail) for consumer in self.consumers if not consumer.closed)
-        return min(filter(None, clocks), default=self.clock + 1)
+        return min(filter(None, clocks), default=None)
 
     def _switch(self, actor: Actor) -> Trail:
         if actor not in self._trails:
@@ -300,12 +356,26 @@ class SendTracker:
             }
             trail.sweep_at = 2 * len(trail.shares)
 
-        tracked.shares.append(share := Share(tracked, self._actor.receives, SENDER.get().number))
+        tracked.shares.append(share := Share(tracked, self._actor, SENDER.get().number))
         return share
 
 
+def open_tracker(connection: BaseConnection, identify: Callable[[], int]) -> SendTracker:
+    """Return the connection's tracker, and create it if necessary. This needs no lock."""
+    if connection.tracker is None:
+        new_tracker = SendTracker(connection, identify)
+        connection.tracker = connection.tracker or new_tracker  # Another thread may have been faster.
+    tracker = connection.tracker
+    assert isinstance(tracker, SendTracker)
+    if not tracker.is_active:
+        tracker.process.add(tracker)
+    return tracker
+
+
 def find_tracker(connection: BaseConnection) -> SendTracker | None:
-    return connection.tracker if isinstance(connection.tracker, SendTracker) else None
+    """Return the connection's tracker if it is active."""
+    tracker = connection.tracker
+    return tracker if isinstance(tracker, SendTracker) and tracker.is_active else None
 
 
 def wait_for_lanes(connection: BaseConnection, deadline: Deadline | None = None) -> Steps[None]:
@@ -315,22 +385,3 @@ def wait_for_lanes(connection: BaseConnection, deadline: Deadline | None = None)
             busy = [lane for lane in tracker.lanes.values() if lane.is_busy]
         for lane in busy:
             yield from lane.let_leave(deadline or Deadline(None))
-
-
-def _make_owed(share: Share) -> None:
-    """Record that an ack depends on the batch of this share, and make sure that the batch gets sent.
-
-    If the batch was refused because one deduplication id was taken, and the application has no receipt to notice that,
-    its messages (`spare`) are sent again. The lane then splits them, so that the others are stored.
-    """
-    tracked = share.tracked
-    tracked.is_owed = True
-    spare = tracked.spare
-    tracked.spare = None
-    if not tracked.batch.sent:
-        tracked.owner._end_linger(tracked.batch)  # The next input may depend on this ack.
-    elif spare is not None and not tracked.has_receipt():
-        share.tracked = retry = TrackedBatch(spare, tracked.owner, tracked.lane)
-        retry.shares = [share]
-        retry.is_owed = True
-        tracked.owner._send(spare)

@@ -4,7 +4,7 @@ Their consumer must be told, or it would report them as lost when their lease en
 the consumer keeps renewing the lease.
 """
 
-from typing import Any
+from typing import TYPE_CHECKING, Any, Final
 
 from ...common.errors import InvalidArgument, LeaseLost, PenstockError, shown
 from ..connection.base_connection import BaseConnection
@@ -12,6 +12,11 @@ from ..connection.steps import Steps, Wait
 from .delivery import Delivery
 from .message import BaseMessage
 from .tracked_sends import Outputs, Receiver, wait_for_lanes
+
+if TYPE_CHECKING:
+    from .loose_sends import LooseOutputs
+
+POLL_S: Final = 0.01  # How often a transaction looks at the sends of other threads, tasks and clients.
 
 
 class TransactedMessages:
@@ -58,6 +63,9 @@ class TransactedMessages:
 
     def _wait_for(self, outputs: Outputs, consumer: Receiver) -> Steps[None]:
         """Wait until the broker has answered the sends in `outputs`, and raise a refusal that is not reported yet."""
+        if outputs.loose is not None:
+            yield from self._wait_for_loose(outputs.loose, consumer)
+
         # Wait in two rounds. In the first, refused sends are repeated for the client's `retry_for`. In the second,
         # which has no timeout, their next refusal is final.
         for timeout_s in (self._connection.retry_for_ms / 1000, None):
@@ -73,6 +81,19 @@ class TransactedMessages:
                 raise refusal.error
         # Sends to the consumer's own full queue are not waited for. Record that the transaction goes ahead of them.
         outputs.mark_bypassed()
+
+    def _wait_for_loose(self, loose: LooseOutputs, consumer: Receiver) -> Steps[None]:
+        """Wait for the sends of other threads, tasks and clients, and raise a refusal that their sender has missed."""
+        final_ms = self._connection.now_ms() + self._connection.retry_for_ms
+        while True:
+            with self._connection.lock:
+                if loose.poll(consumer.queues):
+                    break
+            if self._connection.now_ms() >= final_ms + loose.patience_ms:
+                loose.hasten()
+            yield Wait(lambda: loose.is_stored, POLL_S)
+        if loose.error is not None:
+            raise loose.error
 
     def settle(self) -> None:
         """Mark the messages as settled just before the transaction is sent.

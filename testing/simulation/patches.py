@@ -23,7 +23,7 @@ import penstock
 from ...client import factory
 from ...client.connection import async_connection, connection, io_loop
 from ...client.login import keys
-from ...client.messages import at_exit
+from ...client.messages import at_exit, loose_sends
 from .connection import SimulatedAsyncConnection, SimulatedConnection, SimulatedSocket
 from .event_loop import EventLoop
 from .lock import Lock
@@ -154,6 +154,7 @@ def install_patches(world: World) -> Iterator[None]:
         (keys, "resolve", _resolve_endpoints),
         (factory, "_default_name", lambda: current_process().name),
         (at_exit, "unfinished", set()),  # Keep simulated producers out of the set that the real exit handler flushes.
+        (loose_sends, "processes", {}),  # Simulated process ids repeat in each run.
         (io_loop, "NodeSocket", lambda process, endpoint, *_: SimulatedSocket(process, endpoint)),
     ]
 

@@ -109,22 +109,6 @@ def test_the_plain_fold_and_transact_refuse_a_coroutine(client, queue):
     assert client.answered(topic) is None
 
 
-def test_a_batch_that_a_taken_id_refuses_warns_that_its_input_is_acknowledged(client, queue, caplog):
-    fill(client, queue, 1)
-    client.create_queue(out := f"{queue}-out")
-    producer = client.producer(out)
-    producer.send(b"old", id="a").wait()
-    with client.consumer(queue) as consumer:
-        message = consumer.receive(60)
-        receipt = producer.send_many([b"old", b"new"], ids=["a", "b"])
-        message.ack().wait()
-    wait_until(lambda: "an ack of their input stands all the same" in caplog.text, "the warning")
-    with pytest.raises(penstock.AlreadyExists, match="wait for the receipt before the ack"):
-        producer.close()
-    assert receipt.done()
-    assert (client.describe(queue).done, client.describe(out).ready) == (1, 1)
-
-
 def test_a_call_follows_the_batches_before_it(client, queue):
     with client.consumer(queue, prefetch=0), client.producer(queue) as producer:
         for _ in range(3):

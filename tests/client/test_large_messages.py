@@ -107,7 +107,7 @@ def test_a_producer_that_knows_the_limit_lets_nothing_overtake(client, notes):
 
     client.configure(notes, max_message=None)
     producer.send(make_body(99), once=f"{notes}-99")
-    producer.send(make_body(5), once=f"{notes}-9")
+    producer.send(make_body(9), once=f"{notes}-9")
     producer.send(make_body(3))
     producer.send(make_body(4))
     producer.close()

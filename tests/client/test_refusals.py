@@ -62,16 +62,13 @@ def test_each_task_that_flushes_learns_of_its_own_refusal(client, daemon, queue,
 
 
 @pytest.mark.parametrize(
-    ("program", "stored"),
-    [("acks", b"bacd"), ("acks late", b"bdac"), ("keeps", b"bd"), ("flushes", b"bd"), ("releases", b"bd")],
+    ("program", "stored"), [("acks", b"bacd"), ("acks late", b"bdac"), ("flushes", b"bd"), ("releases", b"bd")]
 )
 def test_a_taken_id_splits_only_a_batch_that_would_be_lost(client, service, queue, out, monkeypatch, program, stored):
     monkeypatch.setattr(lane, "REFUSAL_GRACE_MS", 10 if program == "acks late" else 600_000)
     message, producer = service.consumer(queue).receive(60), service.producer(out)
     with service._connection.lock:
-        kept = [producer.send_many([b"a", b"b", b"c"], ids=[*"abc"])]
-        if program != "keeps":
-            kept.clear()
+        producer.send_many([b"a", b"b", b"c"], ids=[*"abc"])
     producer.send(b"d")
     if program == "acks late":
         wait_until(lambda: b"d" in read(client, out), "the later message")

@@ -9,7 +9,9 @@ from typing import NamedTuple
 from upgrade.old_release import RELEASES, ROOT, OldRelease
 
 # For each version since the last release, the (part, choice) pairs that it introduces, and what programs did before.
-INTRODUCED: dict[tuple[int, ...], dict[tuple[str, object], object]] = {}
+INTRODUCED: dict[tuple[int, ...], dict[tuple[str, object], object]] = {
+    (0, 11, 0): {("sender", way): "handler" for way in ("helper", "second_client", "helper_of_second_client")},
+}
 
 
 class Intention(NamedTuple):

@@ -10,6 +10,8 @@ FAULTS = ("kill_worker", "kill_primary", "lose_reply")
 CONCURRENT = ("gather", "workers", "run_workers")  # These handlers share one consumer and its producers.
 SINGLE_SENDS = ("send", "json", "id", "once", "two_outputs", "new_producer")
 BULK_SENDS = ("send_many", "ids", "shared_ids", "send_all", "head_and_all", "submit")
+# These depend on the order of one client's requests, or use no producer.
+SENDS_OF_THE_CLIENT = ("submit", "transaction", "outputs")
 # The first values make up the manual's loop. A repeated value is drawn more often.
 CHOICES = {
     "event": ("none", "none", *FAULTS, "stop", "reader_away", "output_late"),
@@ -35,6 +37,8 @@ CHOICES = {
     "put_off": (False, False, True),  # Whether a handler of `run` raises `RetryLater` for the first run of some inputs.
     # Which client first sends notes, some of which are too large. The service's client has a consumer.
     "notes": ("none", "none", "own_client", "service_client"),
+    # Who calls the producers: the handler, a thread or task that never receives, or either through a second client.
+    "sender": ("handler", "handler", "helper", "second_client", "helper_of_second_client"),
 }
 
 
@@ -100,6 +104,8 @@ def _candidates(part: str, earlier: dict[str, object]) -> tuple:
     if part == "settle" and earlier["receive"] in CONCURRENT:
         return (*values, "flush_ack", "flush_ack")
     if part == "marker" and earlier["send"] not in ("send", "send_many", "two_outputs"):
+        return values[:1]
+    if part == "sender" and (earlier["marker"] != "none" or earlier["send"] in SENDS_OF_THE_CLIENT):
         return values[:1]
     if part == "linger" and earlier["keyed"]:
         return (*values, 2)

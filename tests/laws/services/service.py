@@ -2,7 +2,7 @@
 
 import random
 import time
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 
 import penstock
 
@@ -23,13 +23,16 @@ async def serve(history: History) -> None:
             await send_notes(history, client)
     async with (
         style.connect() as client,
+        style.connect() if "second_client" in plan.sender else nullcontext(client) as sending_client,
         style.using(client.consumer("in", group=group, prefetch=plan.prefetch, lease=plan.lease)) as consumer,
-        style.using(client.producer("out", linger=plan.linger, batch_max=plan.batch_max)) as first,
-        style.using(client.producer("out2", linger=plan.linger, batch_max=plan.batch_max)) as second,
+        style.using(sending_client.producer("out", linger=plan.linger, batch_max=plan.batch_max)) as first,
+        style.using(sending_client.producer("out2", linger=plan.linger, batch_max=plan.batch_max)) as second,
+        style.helper() if "helper" in plan.sender else nullcontext(lambda coroutine: coroutine) as delegate,
     ):
         if plan.notes == "service_client":
             await send_notes(history, client)
-        service = Service(history, client, consumer, dict(zip(plan.output_queues, (first, second), strict=False)))
+        producers = dict(zip(plan.output_queues, (first, second), strict=False))
+        service = Service(history, client, consumer, producers, sending_client, delegate)
         if plan.event == "stop" and not history.restarts:
             style.call_later(plan.moment / 200, service.stop)
         if plan.receive in ("workers", "run_workers"):
@@ -39,9 +42,11 @@ async def serve(history: History) -> None:
 
 
 class Service:
-    def __init__(self, history, client, consumer, producers):
+    def __init__(self, history, client, consumer, producers, sending_client, delegate):
         self.history, self.plan, self.style = history, history.plan, STYLES[history.plan.style]
         self.client, self.consumer, self.producers = client, consumer, producers
+        self.sending_client = sending_client
+        self.delegate = delegate  # Runs a coroutine in the thread or task that sends.
         self.do = self.style.do
         self.uses_run = self.plan.receive in ("run", "run_workers")
         self.chain = object()
@@ -150,7 +155,7 @@ class Service:
                     sent[-1] = sent[-1]._replace(chain=object())
                 await self.send_with_marker(queue, bodies, message.key)
             else:
-                await self.send(queue, bodies, [*map(str, lines)], message.key)
+                await self.delegate(self.send(queue, bodies, [*map(str, lines)], message.key))
         if plan.work_after:
             await self.style.sleep(plan.work_after)
         if plan.settle == "flush_ack":
@@ -169,7 +174,7 @@ class Service:
                     await self.put(producer.send_json, {"index": body.decode()}, key=key)
             case _ if way in SINGLE_SENDS:
                 for body, name in zip(bodies, ids, strict=True):
-                    sender = await self.do(self.client.producer(queue)) if way == "new_producer" else producer
+                    sender = await self.do(self.sending_client.producer(queue)) if way == "new_producer" else producer
                     await self.put(sender.send, body, key=key, **({way: name} if way in ("id", "once") else {}))
             case "send_many":
                 await self.put(producer.send_many, bodies, key=key)
@@ -183,7 +188,7 @@ class Service:
             case "submit":
                 await self.do(self.client.submit_many(queue, bodies))
             case "with_producer":
-                async with self.style.using(self.client.producer(queue)) as own:
+                async with self.style.using(self.sending_client.producer(queue)) as own:
                     for body in bodies:
                         await self.put(own.send, body, key=key)
 

@@ -6,6 +6,7 @@ import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager
+from contextvars import Context
 
 import penstock
 
@@ -46,6 +47,12 @@ class Sync:
         with ThreadPoolExecutor(WORKERS, initializer=stop_profiling) as threads:
             list(threads.map(self.callback(function), items))
 
+    @asynccontextmanager
+    async def helper(self):
+        """Yield a function that runs a coroutine in a thread that receives no messages."""
+        with ThreadPoolExecutor(WORKERS, initializer=stop_profiling) as threads:
+            yield lambda coroutine: self.do(threads.submit(self.run, coroutine).result())
+
     def call_later(self, seconds, function):
         threading.Timer(seconds, function).start()
 
@@ -67,6 +74,11 @@ class Asyncio:
 
     async def together(self, function, items):
         await asyncio.gather(*map(function, items))
+
+    @asynccontextmanager
+    async def helper(self):
+        """Yield a function that runs a coroutine in a task that inherits nothing from the receiver."""
+        yield lambda coroutine: asyncio.create_task(coroutine, context=Context())
 
     def call_later(self, seconds, function):
         asyncio.get_running_loop().call_later(seconds, function)
