@@ -180,15 +180,25 @@ class HeldAcks:
                 ready.append(hold)
             else:
                 self.error = loose.error
-                self._release(hold)
+                fate = self._give_back_loose(hold, loose.may_blame(hold.delivery.is_redelivered(hold.first)))
                 self._remove([hold], [_make_failure(hold.delivery, loose.error)])
-                holds_by_reason.setdefault(f"{RELEASED}: {loose.error}", []).append(hold)
+                holds_by_reason.setdefault(f"{fate}: {loose.error}", []).append(hold)
 
         self._send_ready(ready)
+        if self.suspects and not self.consumer.closed:
+            self._end_suspected_leases()
         _log_decisions(holds_by_reason)
         if self._polled:
             self._poll_ms = min(self._poll_ms + 1 + self._poll_ms // 4, POLL_MAX_MS)
             self._set_poll_alarm()
+
+    def _give_back_loose(self, hold: Hold, is_suspect: bool) -> str:
+        """Release the messages of a hold or make them suspects, and return the decision for the log."""
+        if is_suspect:
+            self.suspects[hold.delivery] = None
+            return SUSPECTED
+        self._release(hold)
+        return RELEASED
 
     def _send_ready(self, holds: list[Hold]) -> None:
         """Send those of these holds whose outputs are durable."""

@@ -19,7 +19,7 @@ from ...common.errors import AlreadyExists, PenstockError, Timeout
 from ..connection.alarm import Alarm
 from ..connection.base_connection import BaseConnection
 from .batch import Actor, Refusal, Share
-from .blame import MISSING_MS, OUTAGES
+from .blame import MISSING_MS, OUTAGES, never_fits
 from .refusals import REFUSAL_GRACE_MS
 
 WATCH_MS: Final = 10  # How often a client with unanswered sends looks for what other clients have posted.
@@ -217,6 +217,14 @@ class LooseOutputs:
         """Whether all batches were accepted as a whole, which is the usual end of the wait."""
         return all(share.tracked.batch.done and not share.tracked.parts for _, share in self.shares)
 
+    def may_blame(self, is_redelivered: bool) -> bool:
+        """Return whether the refusal may count against the received message.
+
+        That needs a message that came back, and an output that can never be stored. A program that exits with each
+        such error never gets to the sends that raise it, so releases alone would repeat the message forever.
+        """
+        return is_redelivered and self.error is not None and never_fits(self.error)
+
     def hasten(self) -> None:
         """Wait only briefly for refused sends from now on, because the consumer or the program is ending."""
         self.is_final = True
@@ -254,11 +262,12 @@ class LooseOutputs:
         if not unseen:
             return True
 
-        # Give the sender the time to look at the refusal.
+        # Give the sender the time to look at the refusal, or to claim the send. Spare messages need not wait for a claim.
         if self._refused_ms is None:
             self._refused_ms = now_ms
         waited_ms = now_ms - self._refused_ms
-        if waited_ms < REFUSAL_GRACE_MS:
+        is_watched = tracked.is_asked or any(receipt() is not None for receipt in [*tracked.receipts])
+        if waited_ms < REFUSAL_GRACE_MS and (is_watched or tracked.spare is None):
             return False
         if tracked.spare is not None and waited_ms < REFUSAL_GRACE_MS + self.patience_ms:
             log.post(Share.make_owed, share, self._connection)

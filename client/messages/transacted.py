@@ -58,14 +58,13 @@ class TransactedMessages:
             with self._connection.lock:
                 outputs = consumer._find_outputs(delivery, index, index + 1)
             if outputs is not None:
+                if outputs.loose is not None:
+                    yield from self._wait_for_loose(outputs.loose, consumer, delivery.is_redelivered(index))
                 yield from self._wait_for(outputs, consumer)
         yield from wait_for_lanes(self._connection)
 
     def _wait_for(self, outputs: Outputs, consumer: Receiver) -> Steps[None]:
         """Wait until the broker has answered the sends in `outputs`, and raise a refusal that is not reported yet."""
-        if outputs.loose is not None:
-            yield from self._wait_for_loose(outputs.loose, consumer)
-
         # Wait in two rounds. In the first, refused sends are repeated for the client's `retry_for`. In the second,
         # which has no timeout, their next refusal is final.
         for timeout_s in (self._connection.retry_for_ms / 1000, None):
@@ -82,7 +81,7 @@ class TransactedMessages:
         # Sends to the consumer's own full queue are not waited for. Record that the transaction goes ahead of them.
         outputs.mark_bypassed()
 
-    def _wait_for_loose(self, loose: LooseOutputs, consumer: Receiver) -> Steps[None]:
+    def _wait_for_loose(self, loose: LooseOutputs, consumer: Receiver, is_redelivered: bool) -> Steps[None]:
         """Wait for the sends of other threads, tasks and clients, and raise a refusal that their sender has missed."""
         final_ms = self._connection.now_ms() + self._connection.retry_for_ms
         while True:
@@ -93,6 +92,7 @@ class TransactedMessages:
                 loose.hasten()
             yield Wait(lambda: loose.is_stored, POLL_S)
         if loose.error is not None:
+            loose.error._blames_input = loose.may_blame(is_redelivered)
             raise loose.error
 
     def settle(self) -> None:
