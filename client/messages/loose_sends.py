@@ -262,11 +262,13 @@ class LooseOutputs:
         if not unseen:
             return True
 
-        # Give the sender the time to look at the refusal, or to claim the send. Spare messages need not wait for a claim.
+        # Give the sender the time to look at the refusal or to claim the send. Unwatched spare messages go at once.
         if self._refused_ms is None:
             self._refused_ms = now_ms
         waited_ms = now_ms - self._refused_ms
-        is_watched = tracked.is_asked or any(receipt() is not None for receipt in [*tracked.receipts])
+        kind = tracked.lane.queue, share.is_of_receiver
+        is_awaited = tracked.is_asked and kind not in log.confirmed  # A send that confirms itself raises no taken id.
+        is_watched = is_awaited or any(receipt() is not None for receipt in [*tracked.receipts])
         if waited_ms < REFUSAL_GRACE_MS and (is_watched or tracked.spare is None):
             return False
         if tracked.spare is not None and waited_ms < REFUSAL_GRACE_MS + self.patience_ms:
@@ -276,7 +278,7 @@ class LooseOutputs:
         refusal = unseen[0]
         may_recur = refusal.blames_input or not (share.is_of_receiver or isinstance(refusal.error, OUTAGES))
         if may_recur:
-            log.confirmed.add((tracked.lane.queue, share.is_of_receiver))
+            log.confirmed.add(kind)
         self._fail(refusal.error)
         return True
 

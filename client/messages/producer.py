@@ -289,8 +289,11 @@ class BaseProducer[R: BaseReceipt](metaclass=HidingGuesses):
         """Send the open batch, and make the next refusal of each batch final. The lock must be held."""
         self.send_open()
         for batch in self._batcher.in_flight:
-            if batch.tracked is not None:
-                batch.tracked.hasten(is_final=True)
+            if (tracked := batch.tracked) is not None:
+                # A flush by another thread or task tells the sender nothing, so the acks still need all the messages.
+                if tracked.is_owed and SENDER.get() not in batch.senders and not tracked.has_receipt():
+                    tracked.has_own_ack = True
+                tracked.hasten(is_final=True)
 
     def _flush(self, timeout: Duration | None, is_closing: bool = False) -> Steps[None]:
         """Send the open batch, and wait for the replies to all batches so far.
