@@ -273,7 +273,7 @@ class Program:
 
         # A new module may have opened files. The search visits all objects, so it is not repeated for the same modules.
         if bundle is not previous and bundle.modules:
-            from ...capture.code.output_files import list_output_files  # Many programs have no modules of their own.
+            from ...capture.state.output_files import list_output_files  # Many programs have no modules of their own.
 
             bundle = bundle._replace(output_files=list_output_files())
 

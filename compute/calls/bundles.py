@@ -114,7 +114,7 @@ def _adopt_settings(bundle: Bundle) -> None:
 def protect_output_files(bundle: Bundle) -> None:
     """Keep imports from emptying the files that the bundle's program has open for writing."""
     if bundle.output_files:
-        from ...capture.code import output_files  # Few programs have such files.
+        from ...capture.state import output_files  # Few programs have such files.
 
         output_files.protect(bundle.output_files)
 

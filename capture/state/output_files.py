@@ -46,7 +46,7 @@ def _refuse_truncation(event: str, arguments: tuple[Any, ...]) -> None:
         return
     if (module := _find_importing_module(sys._getframe().f_back)) is None:
         return
-    from ..state.receiving import is_on_ranks  # Few workers get this far.
+    from .receiving import is_on_ranks  # Few workers get this far.
 
     # The program has created the file of the first MPI rank, which is the rank's to write, as under mpiexec.
     if is_on_ranks() and not os.path.getsize(path):
