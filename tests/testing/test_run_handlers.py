@@ -103,7 +103,7 @@ def test_a_failing_message_is_retried_and_becomes_a_dead_letter(broker: Broker, 
     assert (drain(client, "inverses"), drain(client, "numbers.dead")) == ([0.5], [0])
 
 
-@pytest.mark.parametrize("event", [Order(1), Invoice(total=3), {"total": 3}, []], ids=repr)
+@pytest.mark.parametrize("event", [Order(1), Invoice(total=3), {"total": 3}, [None, 0]], ids=repr)
 def test_an_event_without_send_to_makes_its_input_a_dead_letter_at_once(
     broker: Broker, client: Client, adapt: Adapt, event: Any
 ) -> None:
@@ -118,7 +118,7 @@ def test_an_event_without_send_to_makes_its_input_a_dead_letter_at_once(
 def test_other_values_without_send_to_are_ignored(
     broker: Broker, client: Client, adapt: Adapt, caplog: pytest.LogCaptureFixture
 ) -> None:
-    values = [0, True, "sent", b"", (1, 2), object(), Order]
+    values = [0, True, "sent", b"", (1, 2), object(), Order, [], [None, None]]
     fill(client, "orders", [*range(len(values))])
     assert broker.run_handlers(handler("orders")(adapt(lambda index: values[index]))) == Ran(done=len(values))
     assert "send_to" not in caplog.text
