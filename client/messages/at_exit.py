@@ -53,6 +53,9 @@ class MessageSender(Protocol):
     _refused: Refusals
     _waits_later: bool
 
+    def send_open(self) -> None:
+        """Send the batch that is being filled."""
+
 
 unfinished: set[Sender] = set()
 _is_registered = False
@@ -131,17 +134,33 @@ def _fail_process() -> None:
         exit_code.fail_script()
 
 
+def announce_refusal(producer: MessageSender, error: PenstockError) -> None:
+    """Note that a receipt raises this error. The connection's lock must be held.
+
+    A loop over receipts ends at the first error, so that error also stands for equal refusals of what was sent so far.
+    """
+    if not isinstance(error, AlreadyExists):  # A taken id says nothing about other messages.
+        producer.send_open()  # Later messages must not join a batch that is excused.
+        for batch in _list_batches(producer):
+            batch.announced_error = type(error)
+
+
+def _list_batches(producer: MessageSender) -> list[Batch]:
+    """Return a producer's batches that are unanswered or refused. The connection's lock must be held."""
+    batches = [*producer._batcher.in_flight, *producer._refused.batches]
+    if producer._batcher.open is not None:
+        batches.append(producer._batcher.open)
+    # The producer keeps only its first refusals, which may all be taken ids. The thread keeps its latest ones.
+    return batches + [batch for batch, (owner, _) in [*SENDER.get().refused.items()] if owner is producer._refused]
+
+
 def _list_unseen_batches(sender: Sender) -> list[Batch]:
     """Return the program's batches that are unanswered, or whose refusal it has not seen."""
     # A message whose ack is lost is delivered again, and the futures of an executor report their own errors.
     if not isinstance(sender, MessageSender) or sender._waits_later:
         return []
     with sender.connection.lock:
-        batches = [*sender._batcher.in_flight, *sender._refused.batches]
-        if sender._batcher.open is not None:
-            batches.append(sender._batcher.open)
-        # The producer keeps only its first refusals, which may all be taken ids. The thread keeps its latest ones.
-        batches += [batch for batch, (owner, _) in [*SENDER.get().refused.items()] if owner is sender._refused]
+        batches = _list_batches(sender)
     return [batch for batch in batches if not batch.error_seen and not batch.is_checked]
 
 
@@ -149,9 +168,13 @@ def _is_lost(batch: Batch) -> bool:
     """Return whether a batch may not be stored. If a single message's id is taken, the queue has that message."""
     if batch.error is None:
         return not batch.done
+    if type(batch.error) is batch.announced_error:
+        return False
+
     # An answered batch has forgotten its ids, and its `size` is the number of refused messages.
     is_id_taken = isinstance(batch.error, AlreadyExists) and batch.error.message.startswith("the id ")
-    return not (is_id_taken and batch.size == 1)
+    was_split = batch.tracked is not None and not batch.tracked.is_atomic  # Its other messages are stored.
+    return not (is_id_taken and (batch.size == 1 or was_split))
 
 
 def _flush_sender(sender: Sender, connection: Connection, deadline_s: float) -> None:

@@ -57,6 +57,7 @@ class Batch:
     """Messages that are published together. Once `done`, it has the `offset` of its first message, or an `error`."""
 
     __slots__ = (
+        "announced_error",
         "answer",
         "bodies",
         "done",
@@ -113,6 +114,7 @@ class Batch:
         self.answer: Mapping[str, Any] = {}  # the body of the broker's reply
         self.error: PenstockError | None = None
         self.error_seen = False  # true once the error has been raised to the application
+        self.announced_error: type | None = None  # the class of an error that a receipt has raised since the send
         self.span: SendSpan | None = None  # the tracing span, or None if tracing is off
         self.is_checked = False  # true if Penstock itself sends the batch, and so will look at its receipt
         self.is_one_send = False  # true if index 0 and its receipt stand for all messages, as after `send_many`

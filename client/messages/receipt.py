@@ -7,6 +7,7 @@ from ...common.errors import AlreadyExists, PenstockError, Timeout
 from ...common.units import Duration
 from ..connection.steps import Deadline, Steps, Wait
 from .ack_batcher import Settlement
+from .at_exit import announce_refusal
 from .batch import Batch
 from .held_acks import Hold
 from .refusals import mark_error_seen
@@ -95,6 +96,7 @@ class BaseReceipt:
             return outcome
         with self._producer._lock:
             mark_error_seen(batch, self._index)
+            announce_refusal(self._producer, outcome)
         raise outcome
 
     def _read_outcome(self) -> int | PenstockError:

@@ -35,6 +35,13 @@ producer = penstock.connect().producer("q")
 for _ in range(300):
     producer.send(b"", id="a")
 """
+RECEIPTS = """
+producer = penstock.connect().producer("missing")
+receipts = [producer.send(b"", priority=number % 2) for number in range(5)]
+with contextlib.suppress(penstock.NotFound):
+    for receipt in receipts:
+        receipt.wait()
+"""
 PLAIN_TASK = "@penstock.task\ndef work(): send(); return 1"
 MPI_TASK = "@penstock.task(batch=True, ranks='all')\ndef work(comm, jobs): send(); return [1]"
 LOSSES = {
@@ -47,10 +54,12 @@ LOSSES = {
     "asyncio": ASYNC.format(connect="penstock.connect_async()", queue="missing"),
     "default asyncio": "penstock.default_client\n" + ASYNC.format(connect=DEFAULT_ASYNC, queue="missing"),
     "taken id in a batch": TAKEN_IDS + "producer.send_many([b'', b''], ids=['a', 'b'])",
+    "after a refusal that was seen": RECEIPTS + "producer.send(b'')",
     "after taken ids": TAKEN_IDS + "producer.send(b'', id='b', after=['missing/0'])",
 }
 SUCCESSES = {
     "seen in a receipt": "with contextlib.suppress(penstock.NotFound): send().wait()",
+    "seen in the first of several receipts": RECEIPTS,
     "seen in flush": "p = penstock.connect().producer('x'); p.send(b'')\ntry: p.flush()\nexcept Exception: pass",
     "seen in submit": "with contextlib.suppress(penstock.NotFound): penstock.connect().submit('missing', 1)",
     "taken ids": TAKEN_IDS,
