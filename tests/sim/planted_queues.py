@@ -344,7 +344,7 @@ def _(right, values):
 # -- hosts -------------------------------------------------------------------------------------------------------------
 
 
-@plant("a drained pool gets jobs", 42, "penstock.broker.node.leasing.Leasing._is_drained", feature="hosts")
+@plant("a drained pool gets jobs", 42, "penstock.broker.node.leasing.Leasing._must_wait", feature="hosts")
 def _(right, leasing, session, queue):
     return False
 
