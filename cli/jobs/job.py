@@ -176,7 +176,7 @@ def result(
     these are printed as the strings "nan", "inf" and "-inf".
 
     The result of a command has up to 16 MiB of its stdout and of its stderr. For more, the exit code is 7. --output
-    prints any output byte for byte, even that of a failed command.
+    prints the saved output byte for byte, even if the command has failed.
 
     With --csv, writes one row per job with its status, error, run time in seconds, host, arguments, result, the
     version of the code that ran it, and its pool, rank, start, end, CPU time and peak memory. Failed and unfinished

@@ -201,7 +201,7 @@ class HeldAcks:
         return RELEASED
 
     def _send_ready(self, holds: list[Hold]) -> None:
-        """Send those of these holds whose outputs are durable."""
+        """Send each of these holds if its outputs are durable."""
         # Group the holds that may be sent, so that plain acks of consecutive messages are sent together.
         runs: list[list[Hold]] = []
         previous = None
@@ -264,9 +264,10 @@ class HeldAcks:
         """Send the open batches that acks wait for. With `is_final`, do not repeat them after their next refusal."""
         for tracked in dict.fromkeys(share.tracked for hold in self._holds for share in hold.outputs.shares):
             tracked.hasten(is_final)
-        for hold in self._polled if is_final else ():
-            if hold.outputs.loose is not None:
-                hold.outputs.loose.hasten()
+        if is_final:
+            for hold in self._polled:
+                if hold.outputs.loose is not None:
+                    hold.outputs.loose.hasten()
 
     def count_with_receipts(self) -> int:
         """Return how many held messages have an output whose receipt the application keeps."""

@@ -272,7 +272,7 @@ class StoredResults:
             yield from self._check_saved_inputs([(call, offset) for call, offset, _ in matches if offset in recorded])
 
     def _accept_results(self, calls: Sequence[ReusableCall]) -> None:
-        """Accept the results that the calls reuse, except those of an MPI batch that may lack some ranks' inputs."""
+        """Accept the results that the calls reuse. Skip an MPI batch whose record may lack some ranks' inputs."""
         for call in calls:
             if call.state == Stored.DONE and self.viewpoint.is_mpi_batch and not call.has_all_ranks:
                 call.drop_result(ONE_RANK)

@@ -163,7 +163,7 @@ def choose_texts(
 ) -> tuple[dict[str, str], dict[str, str]]:
     """Return the text of each stream for a command's result or error, and any item that marks a shortened result.
 
-    The texts stay within the broker's limits, because a result that the broker refuses would fail the job.
+    The strings stay within the broker's limits, because a result that the broker refuses would fail the job.
     """
     if has_failed:
         return {stream: output.excerpt for stream, output in outputs.items()}, {}
