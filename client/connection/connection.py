@@ -67,6 +67,7 @@ class Connection(BaseConnection):
         self._has_other_led = False  # true if another thread has done the I/O since the background thread last checked
         self._is_io_asleep = False  # true while the background thread sleeps until the leader stops
         self._is_io_resting = False  # true while the background thread relies on being woken if there is work for it
+        self._is_io_done = False  # true once the background thread no longer needs the lock
         self._io_check_ms = 0  # when the background thread next checks whether it must take over the I/O
 
         # These interrupt the poll of an application thread and of the background thread, respectively.
@@ -244,9 +245,14 @@ class Connection(BaseConnection):
             self._local.end()
         with self.lock:
             self._end(Closed("the client is closed", "connect again"))
-        if sys.is_finalizing():  # A `__del__` closes the client. The thread can no longer run, or be joined.
-            return
-        if threading.get_ident() != self._io_ident:
+            if sys.is_finalizing():  # A `__del__` closes the client. The thread can no longer run, or be joined.
+                return
+            must_wait = threading.get_ident() != self._io_ident and self._io_thread.is_alive()
+            if must_wait:
+                # The thread needs the lock to finish, and a condition releases it however often it is held. On Python
+                # 3.14, an interrupt at the start of a `with` statement leaves it held (CPython's gh-148874).
+                self._changed.wait_for(lambda: self._is_io_done)
+        if must_wait:
             self._io_thread.join()
         self._io_loop.end()
 
@@ -286,8 +292,8 @@ class Connection(BaseConnection):
                 # A poll object is not reentrant, so a nested call from a signal handler gets a new poll object.
                 needs_new_poll = is_nested or wakeup not in self._polls
                 poll = self._new_poll(wakeup) if needs_new_poll else self._polls[wakeup]
-                self.lock.release()
                 try:
+                    self.lock.release()  # An interrupt may be raised as soon as this call returns.
                     readable = poll.poll(timeout_ms)
                 finally:
                     self.lock.acquire()
@@ -409,6 +415,10 @@ class Connection(BaseConnection):
             log.exception("the background thread of the client failed")
             with self.lock:
                 self._end(Closed(f"the client failed: {error!r}", "this is a bug in Penstock"))
+        finally:
+            with self.lock:
+                self._is_io_done = True
+                self._changed.notify_all()
 
     def _lead_if_needed(self, sleep_ms: int) -> int | None:
         """Do the I/O in the background thread if no other thread is doing it.

@@ -115,7 +115,11 @@ def test_a_terminated_demo_leaves_neither_folder_nor_process(shell: Any, tmp_pat
         time.sleep(0.02)
     family = psutil.Process(process.pid).children(recursive=True)
     process.terminate()
-    assert process.wait(60) == 143
+    try:
+        assert process.wait(60) == 143
+    finally:
+        process.kill()  # A process that hangs would also fail a later test.
+        process.wait()
     assert list(tmp_path.glob("penstock-*")) == []
     _, alive = psutil.wait_procs(family, 30)
     assert [each for each in alive if each.status() != psutil.STATUS_ZOMBIE] == []

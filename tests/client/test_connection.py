@@ -261,6 +261,19 @@ def test_closing_ends_the_session(fake: FakeDaemon, connection: Connection) -> N
     assert fake.heard[-1].op == "bye"
 
 
+def test_a_connection_closes_although_an_interrupt_has_left_its_lock_held(connection):
+    def close_with_the_lock():
+        connection.lock.acquire()
+        connection.close()
+
+    wait_until(lambda: connection._leader == connection._io_thread.ident, "the background thread polls")
+    closer = threading.Thread(target=close_with_the_lock, daemon=True)
+    closer.start()
+    closer.join(LIMIT_S)
+    assert not closer.is_alive()
+    assert not connection._io_thread.is_alive()
+
+
 def test_a_closed_connection_refuses_calls(connection: Connection) -> None:
     connection.close()
     with pytest.raises(penstock.Closed):
