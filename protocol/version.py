@@ -29,10 +29,12 @@ PROTOCOLS: Final = {
     5: Protocol("0.5.0", 12, 10),
     6: Protocol("0.6.0", 13, 11),
     7: Protocol("0.7.0", 14, 12),
+    8: Protocol("0.11.0", 15, 13),
 }
 PROTOCOL: Final = max(PROTOCOLS)
 OLDEST_PROTOCOL: Final = 7  # A broker accepts no changes until all its nodes support this protocol.
 FRAMES_PROTOCOL: Final = 7  # Sends large entries between nodes in small frames.
+KEEPING_PROTOCOL: Final = 8  # Keeps results by size, remembers the finished times of schedules, and has unique keys.
 
 # The state machine needs the following protocols to replay the log entries that earlier releases have stored.
 RIGHTS_PROTOCOL: Final = 3  # Adds the `read` right, and makes schedules follow the rights of their owners.

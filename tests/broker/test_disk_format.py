@@ -64,6 +64,7 @@ SHAPES = {
 # In format 11, the row of a new queue ends with its incarnation.
 SHAPES[11] = SHAPES[10] | {"queue": 25, "with_users": SHAPES[10]["with_users"] | {"queue": 25}}
 SHAPES[12] = SHAPES[11]  # Format 12 only has more commands.
+SHAPES[13] = SHAPES[12]
 
 
 def shape() -> dict[str, Any]:
