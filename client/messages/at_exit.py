@@ -165,7 +165,7 @@ def _list_unseen_batches(sender: Sender) -> list[Batch]:
 
 
 def _is_lost(batch: Batch) -> bool:
-    """Return whether a batch may not be stored. If a single message's id is taken, the queue has that message."""
+    """Return whether a batch may not be stored. If all its ids are taken, the queue has its messages."""
     if batch.error is None:
         return not batch.done
     if type(batch.error) is batch.announced_error:
@@ -174,7 +174,7 @@ def _is_lost(batch: Batch) -> bool:
     # An answered batch has forgotten its ids, and its `size` is the number of refused messages.
     is_id_taken = isinstance(batch.error, AlreadyExists) and batch.error.message.startswith("the id ")
     was_split = batch.tracked is not None and not batch.tracked.is_atomic  # Its other messages are stored.
-    return not (is_id_taken and (batch.size == 1 or was_split))
+    return not (is_id_taken and (batch.size == 1 or batch.is_repeat or was_split))
 
 
 def _flush_sender(sender: Sender, connection: Connection, deadline_s: float) -> None:

@@ -67,6 +67,7 @@ class Batch:
         "headers",
         "is_checked",
         "is_one_send",
+        "is_repeat",
         "log_index",
         "max_bytes",
         "max_messages",
@@ -118,6 +119,7 @@ class Batch:
         self.span: SendSpan | None = None  # the tracing span, or None if tracing is off
         self.is_checked = False  # true if Penstock itself sends the batch, and so will look at its receipt
         self.is_one_send = False  # true if index 0 and its receipt stand for all messages, as after `send_many`
+        self.is_repeat = False  # true if the batch was refused, but the queue has a message for each of its ids
         self.must_match = False  # true if other content under its used key `once` is refused, instead of skipped
         self.senders: list[Sender] = []  # the threads or tasks that have added messages, until they know the outcome
         self.tracked: TrackedBatch | None = None  # set while acks may depend on the batch, and after a refusal

@@ -19,9 +19,10 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, Unpack
 
-from ...common.errors import Closed, InvalidArgument, PenstockError, TooLarge, shown
+from ...common.errors import AlreadyExists, Closed, InvalidArgument, PenstockError, TooLarge, shown
 from ...common.units import Duration, duration_ms, size_bytes
 from ...protocol import wire
+from ...protocol.limits import STATUSES_MAX
 from ...protocol.operations import ONCE
 from ..connection.alarm import Alarm
 from ..connection.base_connection import BaseConnection
@@ -324,11 +325,25 @@ class BaseProducer[R: BaseReceipt](metaclass=HidingGuesses):
             if self._connection.dead is None:
                 # If the program is being stopped, `unless_abandoned` gives up after a long outage.
                 yield from unless_abandoned(self._connection, self._flush(None, is_closing=True))
+            elif self in at_exit.unfinished:  # In a forked child it is not, since the messages are the parent's.
+                self._raise_loss()
         finally:
             self._dead = Closed(f"{self._name()} is closed", "create a new one")
             at_exit.unfinished.discard(self)
             with self._lock:
                 self._stop_timer()
+
+    def _raise_loss(self) -> None:
+        """Raise an error if the connection has ended before all messages were confirmed, or with an unseen refusal."""
+        if count := self._count_unanswered():
+            raise Closed(
+                f"{count} messages for {self.queue!r} may be lost: {self._closed_error().message}",
+                "connect again, and send them again",
+            )
+        with self._lock:
+            error, _ = self._refused.take_error(is_closing=True)
+        if error is not None:
+            raise error
 
     def _can_send(self, messages: int) -> Steps[bool]:
         unanswered = self._count_unanswered()
@@ -549,8 +564,30 @@ class BaseProducer[R: BaseReceipt](metaclass=HidingGuesses):
             self._end(batch, request.body, None, count)
         elif isinstance(request.error, TooLarge) and not self._waits_later:
             self._handle_too_large(batch, request.error)
+        elif isinstance(request.error, AlreadyExists) and len(batch.ids) > 1 and not batch.is_checked:
+            self._look_up_ids(batch, request.error)
         else:
             self._end(batch, NOT_STORED, request.error, count)
+
+    def _look_up_ids(self, batch: Batch, error: AlreadyExists, first: int = 0) -> None:
+        """Find out whether the ids of a refused batch are all taken, from the index `first` on, and then end the batch.
+
+        The refusal names only one id, but a mere repeat has lost nothing, and must not fail the program.
+        """
+        ids = batch.ids[first : first + STATUSES_MAX]
+
+        def on_reply(request: Request) -> None:
+            are_taken = request.error is None and None not in request.body["offsets"]
+            if are_taken and first + len(ids) < len(batch.ids):
+                self._look_up_ids(batch, error, first + len(ids))
+                return
+            batch.is_repeat = are_taken
+            self._end(batch, NOT_STORED, error, len(batch.bodies))
+
+        request = Request("job_find", {"queue": self.queue, "ids": ids}, then=on_reply)
+        if self._connection.is_impatient:
+            self._connection.limit(request)
+        self._connection.ask(request)
 
     def _handle_too_large(self, batch: Batch, error: TooLarge) -> None:
         """Handle a batch that was refused as too large.
@@ -771,7 +808,8 @@ class Producer(SyncMethods, BaseProducer[Receipt], Closing):
             **options: The `SendOptions` for all messages, except `id`. `ids`, `delays` and `dues` take one value for
                 each message. One id that is taken refuses the whole batch. But if you ack a message before a receipt
                 or `flush` has given you that refusal, the other messages are stored, and later messages may overtake
-                them. The receipt still raises `AlreadyExists`.
+                them. The receipt still raises `AlreadyExists`. If all ids are taken, an unread refusal does not change
+                a script's exit code.
 
         Raises:
             InvalidArgument: The batch is empty, or an option is invalid.

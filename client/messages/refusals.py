@@ -41,7 +41,8 @@ def mark_error_seen(batch: Batch, index: int) -> None:
 def _list_hints(refused: Iterable[Batch]) -> list[str]:
     """Return the advice if a taken id has refused a whole `send_many`."""
     batches = (batch for batch in refused if isinstance(batch.error, AlreadyExists) and batch.size > 1)
-    return [TAKEN_ID_HINT] * any(batch.tracked is None or batch.tracked.is_atomic for batch in batches)
+    incomplete = (batch for batch in batches if not batch.is_repeat)
+    return [TAKEN_ID_HINT] * any(batch.tracked is None or batch.tracked.is_atomic for batch in incomplete)
 
 
 class Refusals:

@@ -35,6 +35,11 @@ producer = penstock.connect().producer("q")
 for _ in range(300):
     producer.send(b"", id="a")
 """
+REPEAT = """
+producer = penstock.connect().producer("q")
+for _ in range(2):
+    producer.send_many([b"", b""], ids=["a", "b"])
+"""
 RECEIPTS = """
 producer = penstock.connect().producer("missing")
 receipts = [producer.send(b"", priority=number % 2) for number in range(5)]
@@ -54,6 +59,7 @@ LOSSES = {
     "asyncio": ASYNC.format(connect="penstock.connect_async()", queue="missing"),
     "default asyncio": "penstock.default_client\n" + ASYNC.format(connect=DEFAULT_ASYNC, queue="missing"),
     "taken id in a batch": TAKEN_IDS + "producer.send_many([b'', b''], ids=['a', 'b'])",
+    "last of many ids is free": REPEAT + "producer.send_many([b''] * 3, ids=['a', 'b', 'c'])",
     "after a refusal that was seen": RECEIPTS + "producer.send(b'')",
     "after taken ids": TAKEN_IDS + "producer.send(b'', id='b', after=['missing/0'])",
 }
@@ -63,6 +69,8 @@ SUCCESSES = {
     "seen in flush": "p = penstock.connect().producer('x'); p.send(b'')\ntry: p.flush()\nexcept Exception: pass",
     "seen in submit": "with contextlib.suppress(penstock.NotFound): penstock.connect().submit('missing', 1)",
     "taken ids": TAKEN_IDS,
+    "repeated batch": REPEAT,
+    "repeated batch of the default client": REPEAT.replace("connect", "default_client"),
     "taken id of the default client": TAKEN_IDS.replace("connect", "default_client"),
     "asyncio": ASYNC.format(connect="penstock.connect_async()", queue="q"),
 }
@@ -126,6 +134,20 @@ def test_a_script_with_lost_messages_fails(run: Run, program: str) -> None:
 def test_a_script_that_has_lost_nothing_unseen_succeeds(run: Run, program: str) -> None:
     end = run(program)
     assert end.returncode == 0, end.stderr
+
+
+@pytest.mark.parametrize("linger", [0, "1h"], ids=["unanswered", "unsent"])
+def test_closing_a_producer_reports_what_its_ended_connection_has_lost(broker: Broker, linger: int | str) -> None:
+    client = penstock.connect(broker.endpoints)
+    producer = client.producer("q", linger=linger)
+    with client._connection.lock:  # No reply is read meanwhile.
+        producer.send(b"")
+        client._connection._end(penstock.Closed("the client failed"))
+    with pytest.raises(penstock.Closed, match="the client failed"):
+        producer.close()
+    producer.close()
+    client._connection._io_thread.join(10)
+    client._connection._io_loop.end()
 
 
 @pytest.mark.long_except("forkserver")
