@@ -1,7 +1,8 @@
 """Prints or saves the tables of `penstock study results` and `penstock schedule results`."""
 
+import shlex
 import sys
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from datetime import datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
@@ -20,12 +21,17 @@ ARRAY_ITEMS_MAX: Final = 1_000  # A table for the screen only describes a larger
 WHOLE_VALUES: Final = "penstock.results() in Python has the whole values"
 
 
-def show_results(table: ResultTable, csv: str | None, as_json: bool) -> None:
-    """Print a table, or save it in the file `csv`, which is "-" for stdout. Nothing is written until all is read."""
-    converter = _CellConverter(is_export=csv is not None or as_json)
+def show_results(table: ResultTable, csv: str | None, as_json: bool, without: Sequence[str] = ()) -> None:
+    """Print a table, or save it in the file `csv`, which is "-" for stdout. Nothing is written until all is read.
+
+    The columns in `without` are left out, together with the columns of their parts.
+    """
+    converter = _CellConverter(is_export=csv is not None or as_json, without=without)
     if csv is None:
         columns, rows = table.read_all()
+        columns = [name for name in columns if converter.keeps(name)]
         rows = [converter.convert({name: row.get(name) for name in columns}) for row in rows]
+        converter.check(has_rows=bool(rows))
         if not as_json and not sys.stdout.isatty():  # Other tables need no header in a pipe, but these columns vary.
             output.print_line("\t".join(map(output.format_cell, columns)))
         output.print_rows(rows, columns, as_json)
@@ -47,7 +53,8 @@ def _save_csv(table: ResultTable, target: str, converter: _CellConverter) -> Non
             # A row has the job's arguments (`point`), its `result` and its `state`. LateName puts the state's columns
             # last.
             state = {LateName(name): value for name, value in row.state.items()}
-            sheet.add(converter.convert(row.point) | state, converter.convert(row.result))
+            sheet.add(converter.convert(row.point | state), converter.convert(row.result))
+        converter.check(has_rows=bool(table.counts))
         converter.warnings |= sheet.warnings
         # A table without rows gets only a header line.
         _write_lines(sheet.lines() if table.counts else [",".join(table.empty_columns).encode() + b"\r\n"], target)
@@ -83,12 +90,39 @@ class _CellConverter:
     An export, which is CSV or JSON, has each value whole or is refused. A table for the screen may describe a value.
     """
 
-    def __init__(self, is_export: bool) -> None:
+    def __init__(self, is_export: bool, without: Sequence[str]) -> None:
         self.warnings: set[str] = set()
         self._is_export = is_export
         self._described_columns: set[str] = set()
+        self._refused_types: dict[str, str] = {}  # for each column that an export cannot hold, the name of a type in it
+        self._without = without
+        self._unmatched = {*without}
+
+    def keeps(self, column: str) -> bool:
+        """Return whether the table has this column, because the user has not left it out."""
+        matches = [name for name in self._without if column == name or column.startswith(f"{name}.")]
+        self._unmatched.difference_update(matches)
+        return not matches
+
+    def check(self, has_rows: bool) -> None:
+        """Raise InvalidArgument if an export cannot hold some columns, or if a column to leave out does not exist."""
+        if self._unmatched and has_rows:
+            raise InvalidArgument(
+                f"the table has no column {', '.join(sorted(self._unmatched))}",
+                "give --without the name of a column as the table shows it, such as result.model",
+            )
+        if self._refused_types:
+            contents = ", and ".join(f"the column {name} has a {kind}" for name, kind in self._refused_types.items())
+            options = shlex.join(word for name in self._refused_types for word in ("--without", name))
+            raise InvalidArgument(
+                f"{contents} that CSV and JSON cannot hold",
+                f"add `{options}` to get the rest of the table. {WHOLE_VALUES}: save its data frame with "
+                ".to_pickle('results.pkl')",
+            )
 
     def convert(self, cells: dict[str, Any]) -> dict[str, Any]:
+        if self._without:
+            cells = {column: value for column, value in cells.items() if self.keeps(column)}
         if SCALARS.issuperset(map(type, cells.values())):
             return cells
         return {column: self._convert_cell(column, value) for column, value in cells.items()}
@@ -101,7 +135,7 @@ class _CellConverter:
         return warnings
 
     def _convert_cell(self, column: str, value: Any) -> Any:
-        """Return a cell's value as a JSON type, or describe it. Raise InvalidArgument if an export cannot hold it."""
+        """Return a cell's value as a JSON type, or describe it. If an export cannot hold it, `check` will raise."""
         if type(value) in SCALARS:
             return value
         if isinstance(value, datetime):
@@ -110,13 +144,9 @@ class _CellConverter:
             return self._describe(column, value)
         try:
             return jsonable(value, self.warnings)
-        except (InvalidArgument, RecursionError) as error:  # The value is an unknown container, or contains itself.
+        except InvalidArgument, RecursionError:  # The value is an unknown container, or contains itself.
             if self._is_export:
-                raise InvalidArgument(
-                    f"the column {column} has a {type(value).__name__} that CSV and JSON cannot hold",
-                    f"{WHOLE_VALUES}: save its data frame with .to_pickle('results.pkl'), "
-                    f"or with .drop(columns={column!r}).to_csv('results.csv')",
-                ) from error
+                self._refused_types.setdefault(column, type(value).__name__)
             return self._describe(column, value)
 
     def _describe(self, column: str, value: Any) -> str:

@@ -15,6 +15,7 @@ from .results import print_retried_note
 
 if TYPE_CHECKING:
     from ...client import Client, JobArray
+    from ...client.jobs.job_table import JobTable
 
 STDOUT = "-"
 
@@ -56,12 +57,14 @@ def select_jobs(client: Client, id: str, latest: bool) -> JobArray:
 def save_csv(jobs: JobArray, target: str) -> int:
     """Write the jobs as CSV to the file `target`, or to stdout for "-". Nothing is written until all rows are read."""
     counts = Counter[str]()
+    job_table = jobs._table()
     with Spreadsheet() as sheet:
-        for row in _read_rows(jobs, target, counts):
+        for row in _read_rows(jobs, job_table, target, counts):
             sheet.add(*row)
         for warning in sheet.warnings:
             output.print_note(f"warning: {warning}")
-        return _write_table(target, lambda file: file.writelines(sheet.lines()), counts)
+        _write_table(target, lambda file: file.writelines(sheet.lines()), counts)
+    return _check_outputs(job_table)
 
 
 def save_parquet(jobs: JobArray, target: str) -> int:
@@ -71,8 +74,9 @@ def save_parquet(jobs: JobArray, target: str) -> int:
     parquet = import_library("pyarrow.parquet", "parquet")
     counts = Counter[str]()
     warnings: set[str] = set()
+    job_table = jobs._table()
     table, json_columns = to_arrow(
-        (row | call_columns for row, call_columns in _read_rows(jobs, target, counts)), warnings
+        (row | call_columns for row, call_columns in _read_rows(jobs, job_table, target, counts)), warnings
     )
 
     for warning in warnings:
@@ -81,10 +85,20 @@ def save_parquet(jobs: JobArray, target: str) -> int:
         output.print_note(
             f"warning: Parquet has no type for these columns, so they hold JSON: {', '.join(json_columns)}"
         )
-    return _write_table(target, lambda file: parquet.write_table(table, file), counts)
+    _write_table(target, lambda file: parquet.write_table(table, file), counts)
+    return _check_outputs(job_table)
 
 
-def _read_rows(jobs: JobArray, target: str, counts: Counter[str]) -> Iterator[tuple[dict[str, Any], dict[str, Any]]]:
+def _check_outputs(table: JobTable) -> int:
+    """Return the exit code OK, or raise TooLarge if the saved table lacks the output of a command."""
+    if table.output_error is not None:
+        raise table.output_error
+    return OK
+
+
+def _read_rows(
+    jobs: JobArray, table: JobTable, target: str, counts: Counter[str]
+) -> Iterator[tuple[dict[str, Any], dict[str, Any]]]:
     """Yield the columns of each job and of its call, and count the jobs by status.
 
     Raise InvalidArgument if `target` cannot be written, and NotFound rather than overwrite it with only expired jobs.
@@ -97,7 +111,6 @@ def _read_rows(jobs: JobArray, target: str, counts: Counter[str]) -> Iterator[tu
         problem = "is a directory" if path.is_dir() else f"cannot be written: there is no directory {path.parent}"
         raise InvalidArgument(f"{target} {problem}", "name a file, such as study.csv")
 
-    table = jobs._table()
     # Fetch the rows in parts. A row has the key APPENDED if its job is a function call from an executor.
     while not table.over:
         for row in jobs._run(table.more()):
@@ -110,20 +123,21 @@ def _read_rows(jobs: JobArray, target: str, counts: Counter[str]) -> Iterator[tu
     if counts[RETRIED]:
         print_retried_note(counts[RETRIED])
     for warning in table.warnings:
-        output.print_note(f"warning: {warning}")
+        if warning != str(table.output_error):  # That error is raised once the table is saved.
+            output.print_note(f"warning: {warning}")
     for note in table.notes:
         output.print_note(note)
 
 
-def _write_table(target: str, write: Callable[[BinaryIO], None], counts: Counter[str]) -> int:
-    """Call `write` with the opened file `target`, or with stdout for "-", and return the exit code OK.
+def _write_table(target: str, write: Callable[[BinaryIO], None], counts: Counter[str]) -> None:
+    """Call `write` with the opened file `target`, or with stdout for "-".
 
     For a file, also print `counts`, the number of jobs with each status. Raise InvalidArgument if it cannot be written.
     """
     if target == STDOUT:
         write(sys.stdout.buffer)
         sys.stdout.buffer.flush()
-        return OK
+        return
 
     try:
         with open(target, "wb") as file:
@@ -133,4 +147,3 @@ def _write_table(target: str, write: Callable[[BinaryIO], None], counts: Counter
 
     statuses = ", ".join(f"{count:,} {status}" for status, count in counts.most_common())
     output.print_note(f"{target} has a row for each of {counts.total():,} jobs: {statuses}")
-    return OK

@@ -6,9 +6,11 @@ from enum import Enum
 from functools import partial
 from typing import Any, Final
 
+from ...common.errors import TooLarge
 from ...common.spreadsheets.csv_writer import LateName
 from ...common.text.json_values import with_string_keys
 from ...common.units import datetime_of
+from ...protocol import values
 from ...protocol.headers import CALL, PICKLED
 from ...protocol.job_status import JobStatus
 from ...protocol.limits import ITEMS_MAX
@@ -16,6 +18,7 @@ from ..connection.base_connection import BaseConnection
 from ..connection.steps import Deadline, Steps
 from ..types.calls import format_call
 from ..types.job_details import JobRun, host_of
+from ..types.job_errors import LEFT_OUT, SHORTENED, make_shortened_error
 from ..types.job_ids import Span
 from ..types.job_search import JobRow
 from .array_reading import ArrayReading, InOrder, fetch_ranges
@@ -65,15 +68,29 @@ class JobTable:
         self._reading: InOrder | None = None  # reads the stored outcomes; the first call of `more` creates it
         self._outcomes: deque[JobOutcome] = deque()  # the outcomes that have been read, but have no row yet
         self._cells = ResultCells()  # turns pickled results into columns
+        self._oversized_ids: list[str] = []  # the commands so far whose output is too large for a result
 
     @property
     def over(self) -> bool:
         return not self._remaining
 
     @property
+    def output_error(self) -> TooLarge | None:
+        """The error to report if the rows so far lack the output of commands, because a result cannot hold it."""
+        if not (ids := self._oversized_ids):
+            return None
+        return TooLarge(
+            f"{len(ids):,} of the rows lack a command's output, which is too large for a table, and say so in the "
+            "column error",
+            f"all other cells are whole, and `penstock job result {ids[0]} --output` prints the first such output",
+        )
+
+    @property
     def warnings(self) -> list[str]:
         """Warnings about the results and arguments that the rows so far lack."""
         messages = [describe_missing_results(self._connection, self._queue, self._missing, self._total)]
+        if self.output_error is not None:
+            messages.append(str(self.output_error))
         if self._incomplete_count:
             messages.append(
                 f"{self._incomplete_count:,} of the rows lack some arguments. If they were too large to keep, raise "
@@ -123,6 +140,8 @@ class JobTable:
 
             if job is None or outcome is None or not outcome._has_result:
                 self._record_missing_result(row)
+            elif outcome._is_shortened:
+                self._oversized_ids.append(row["id"])
             rows.append(row)
         return rows
 
@@ -157,8 +176,22 @@ def _build_row(id: str, job: JobRow | None, outcome: JobOutcome | None) -> dict[
         "id": id, "status": job.status, "error": None if job.status == JobStatus.DONE else job.reason,
         "seconds": None if took_s is None else round(took_s, 3), "host": run.host if run else host_of(job.owner),
         "retried_as": job.retried_as, "code": job.code, "run": run and _columns_of_run(run),
-        "labels": job.labels, "arguments": job.arguments, "result": None if outcome is None else outcome.value,
+        "labels": job.labels, "arguments": job.arguments, **_read_result(outcome),
     }  # fmt: skip
+
+
+def _read_result(outcome: JobOutcome | None) -> dict[str, Any]:
+    """Return the result of a row. A command's stream that was shortened is left out, and the row gets an error."""
+    if outcome is None or not outcome._is_shortened:
+        return {"result": None if outcome is None else outcome.value}
+
+    data = outcome.data or b""
+    result = values.unpack(data)
+    del result[SHORTENED]
+    for stream in ("stdout", "stderr"):
+        if LEFT_OUT.search(result[stream]):
+            result[stream] = None
+    return {"result": result, "error": str(make_shortened_error(outcome.id, data))}
 
 
 def _is_described_pickle(job: JobRow) -> bool:

@@ -1,12 +1,14 @@
 """A command's output arrives whole, or its reader gets an error that names the way to all of it."""
 
 import base64
+import csv
 import json
 
 import pytest
 
 from penstock import CommandFailed, TooLarge
 from penstock.cli.jobs.outputs import Outputs
+from penstock.cli.jobs.table import save_csv
 from penstock.client.jobs.job_array import JobArray
 from penstock.compute.calls import command_output
 from penstock.testing.fixtures import broker as broker
@@ -49,6 +51,20 @@ def test_output_beyond_a_result_is_refused_there_and_printed_whole(run, capsys, 
     assert print_output(as_json=True) == 0
     result = json.loads(capsys.readouterr().out)["result"]
     assert ([*result], result["stdout"]) == (["exit_code", "stdout", "stderr", "seconds"], numbers(30_000))
+
+
+def test_a_table_lacks_only_the_output_that_no_result_holds(run, tmp_path):
+    run("seq 3")
+    job, _ = run("seq 30000; echo whole >&2")
+    jobs = run.client.jobs("commands")
+    with pytest.raises(TooLarge, match=f"1 of the rows.*penstock job result {job.id} --output"):
+        save_csv(jobs, str(tmp_path / "table.csv"))
+
+    small, large = csv.DictReader((tmp_path / "table.csv").read_text("utf-8-sig").splitlines(keepends=True))
+    assert (small["result.stdout"], small["error"]) == (numbers(3), "")
+    assert (large["result.stdout"], large["result.stderr"], large["result.exit_code"]) == ("", "whole\n", "0")
+    assert f"penstock job result {job.id} --output" in large["error"]
+    assert jobs.to_pandas()["result.stdout"].isna().tolist() == [False, True]
 
 
 def test_a_failed_command_names_its_whole_output_and_json_keeps_its_bytes(run, capsys):

@@ -190,6 +190,26 @@ def test_objects_of_the_program_become_columns_without_importing_it(desk):
 
 
 @pytest.mark.long
+def test_the_refusal_of_a_fitted_model_names_the_option_that_saves_the_other_columns(desk):
+    desk.python("""
+        import penstock
+        from sklearn.ensemble import RandomForestClassifier
+        def fit(trees):
+            model = RandomForestClassifier(trees).fit([[0], [1]], [0, 1])
+            return {"score": trees / 4, "model": model, "best": model}
+        with penstock.Executor.local("study", max_workers=1) as executor:
+            executor.submit(fit, 2)
+    """)
+    command = "study", "results", "study", "--csv", "-"
+    options = desk.penstock(*command, code=2).stderr.split("`")[1].split()
+    assert options == ["--without", "result.model", "--without", "result.best"]
+
+    (line,) = csv.DictReader(io.StringIO(desk.penstock(*command, *options).stdout.lstrip("\ufeff")))
+    assert ([*line], line["result.score"]) == (["trees", "result.score", "status", "error", "job"], "0.5")
+    assert "no column result.modl" in desk.penstock(*command, "--without", "result.modl", code=2).stderr
+
+
+@pytest.mark.long
 def test_a_csv_file_has_whole_arrays_or_is_not_written(desk):
     script = """
         import numpy, penstock
