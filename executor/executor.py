@@ -77,13 +77,15 @@ class Executor(futures.Executor):
     **State.** Worker processes import modules again. With `Executor.local()` or `state=True`, they also get what your
     program has changed in its own modules, common settings of libraries, and `sys.argv`. Otherwise calls see no
     command-line arguments, and a warning names the values that differ. If a worker's import would empty a file that
-    your program has open for writing, the call fails instead. Modules may open files for appending.
+    your program has open for writing, the call fails instead. Modules may open files for appending, and empty lock
+    files in any mode.
 
     **Working directory.** Calls run in the pool's working directory, unless the function is from a module that the pool
     lacks. With `initializer`, `env`, `files`, `state` or `bundle=True`, the executor gets worker processes of its own,
     which run in your program's working directory; these options imply `pickled=True`. If the pool's host lacks that
     directory, the calls run in a temporary copy. A call that leaves a new or changed file there fails with an error
-    that names the file, because the pool deletes the copy. Return the data instead.
+    that names the file, because the pool deletes the copy. Return the data instead, and keep caches in
+    `tempfile.gettempdir()`. The lines that a `logging.FileHandler` writes there arrive on your program's stderr.
 
     **Large values.** Arguments and results may exceed `max_message`, and a large value that several calls share is
     stored only once. Each call gets its own, writable copy of an argument. A `numpy.memmap` argument that is read-only

@@ -83,7 +83,6 @@ def enter(
         os.chdir(local_path(bundle.directory))
 
     _adopt_settings(bundle)
-    protect_output_files(bundle)
     return None if local_path is str else tree
 
 
@@ -109,14 +108,6 @@ def _adopt_settings(bundle: Bundle) -> None:
     time.tzset()  # The variable TZ may have changed.
     if 0 < bundle.log_level < logging.getLogger().level:  # Adopt the program's level only if it logs more.
         logging.getLogger().setLevel(bundle.log_level)
-
-
-def protect_output_files(bundle: Bundle) -> None:
-    """Keep imports from emptying the files that the bundle's program has open for writing."""
-    if bundle.output_files:
-        from ...capture.state import output_files  # Few programs have such files.
-
-        output_files.protect(bundle.output_files)
 
 
 def script_path_of(bundle: Bundle, tree: Path | None) -> str | None:

@@ -2,6 +2,8 @@
 
 Each worker process has its own copy of the bundle's files, so that a file always belongs to the call that has just
 ended. The ranks of an MPI world share one copy, and the last rank to leave a call checks it.
+
+The file of a logging handler fails no call. Its new lines count as printed to stderr, so that they reach the program.
 """
 
 import fcntl
@@ -19,13 +21,14 @@ from typing import Final
 from ...common.errors import InvalidArgument
 from ...protocol.log_lines import NOTE
 from ..tasks.current_job import Running
+from .log_files import select_log_files
 
 TICK_NS: Final = 20_000_000  # A second change within this time may leave the time of a directory as it is.
-LINKED_BYTES: Final = 1 << 20  # The workers share files of this size, through hard links.
 SHOWN_MAX: Final = 5
 REMEDY: Final = (
     "return the data and write it in your program, as in `Path(name).write_bytes(future.result())`, or write to an "
-    "absolute path on a shared disk; delete scratch files before the call ends, or create them with `tempfile`"
+    "absolute path on a shared disk; keep caches and scratch files in `tempfile.gettempdir()`, and logs in a "
+    "`logging.FileHandler`"
 )
 
 Stamp = tuple[int, int, int]  # the size, the modification time and the inode of a path
@@ -55,7 +58,7 @@ class LostFiles:
             return
 
         self._module_count = len(sys.modules)
-        changes = self._find_changes()
+        changes = self._deliver_logs(running, self._find_changes())
         if self._is_shared:  # Another rank may already be writing in the call, so accept only empty files.
             changes = {path: stamp for path, stamp in changes.items() if not stamp[0]}
         self._accept(running, changes)
@@ -64,7 +67,7 @@ class LostFiles:
         """Return the error for a call that has created or changed files, or None if it has left none behind."""
         if self._is_shared and not self._is_last_rank():
             return None
-        if not (changes := self._find_changes()):
+        if not (changes := self._deliver_logs(running, self._find_changes())):
             return None
         if running.task is not None and running.task.concurrency > 1:  # Any of the running jobs may own the files.
             self._accept(running, changes)
@@ -76,6 +79,22 @@ class LostFiles:
                 os.unlink(path)
         self._files = self._list_files()
         return InvalidArgument(f"the call has written {self._describe([*changes])}", REMEDY)
+
+    def _deliver_logs(self, running: Running, changes: dict[str, Stamp]) -> dict[str, Stamp]:
+        """Add the new lines of log files to the call's output, and return the other changes."""
+        if not changes or not (log_paths := select_log_files(changes)):
+            return changes
+
+        # A rotation renames a file, so its inode says how much of it was there before.
+        old_sizes = {inode: size for size, _, inode in self._files.values()}
+        for path in sorted(log_paths, key=lambda path: changes[path][1]):
+            size, _, inode = self._files[path] = changes.pop(path)
+            old_size = old_sizes.get(inode, 0)
+            start = old_size if old_size <= size else 0
+            with suppress(FileNotFoundError), open(path, "rb") as file:  # A thread may have rotated it again.
+                file.seek(start)
+                running.log_output(file.read(size - start).decode(errors="replace"), is_stderr=True)
+        return changes
 
     def _is_last_rank(self) -> bool:
         """Leave the call, and return whether no other rank of this host is still in it."""
@@ -144,16 +163,8 @@ def _claim_copy(unpacked: Path) -> tuple[Path, int]:
             os.close(lock)
 
     shutil.rmtree(copy, ignore_errors=True)
-    shutil.copytree(unpacked, copy, copy_function=_link_or_copy, dirs_exist_ok=True)
+    shutil.copytree(unpacked, copy, dirs_exist_ok=True)
     return copy, lock
-
-
-def _link_or_copy(source: str, target: str) -> None:
-    if os.path.getsize(source) >= LINKED_BYTES:
-        with suppress(OSError):  # The file system may have no hard links.
-            os.link(source, target)
-            return
-    shutil.copy2(source, target)
 
 
 def _read_stamp(path: str) -> Stamp:

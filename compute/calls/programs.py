@@ -18,12 +18,13 @@ from ...protocol.bundles import Reference, reference_in
 from ...protocol.headers import BUNDLE, STATE
 from ...protocol.log_lines import NOTE
 from ..tasks.current_job import Running, running_call
-from .bundles import fetch_bundle, may_import_script, protect_output_files, script_path_of
+from .bundles import fetch_bundle, may_import_script, script_path_of
 from .listed_values import buffer_of
 
 if TYPE_CHECKING:
     from ...capture.code.bundle import Bundle
     from ...capture.objects.unpickling import Fetch, Namespace
+    from ...capture.state.output_files import OutputGuard
     from .lost_files import LostFiles
     from .program_state import ProgramStates
 
@@ -62,6 +63,7 @@ class Programs:
         self.is_pool = False
         self.entered: Entered | None = None
         self.lost_files: LostFiles | None = None  # This is set if the bundle had to be unpacked.
+        self.output_guard: OutputGuard | None = None  # This is set if a program has files open for writing.
         self.initializer: Any = None  # the latest initializer that has run in this process
         self._state = ""  # the header of the latest state that this process has taken
         self._failures: dict[str, str] | None = None  # the values that it could not take, if it gets values
@@ -75,6 +77,14 @@ class Programs:
         self._libraries: dict[str, str] = {}
         # len(sys.modules) when library versions were last compared. They are compared again after new imports.
         self._module_count = 0
+
+    def protect_output_files(self, bundle: Bundle) -> None:
+        """Keep imports from emptying the files that the bundle's program has open for writing."""
+        if bundle.output_files:
+            from ...capture.state.output_files import OutputGuard  # Few programs have such files.
+
+            self.output_guard = self.output_guard or OutputGuard()
+            self.output_guard.names.update(bundle.output_files)
 
     def start_comparing(self, module: str = "") -> None:
         """Start comparing the submitter's code and library versions with the pool's, once per submitting program.
@@ -252,7 +262,7 @@ def _compare_files(running: Running, reference: Reference, module: str) -> None:
         )
         return
 
-    protect_output_files(bundle)
+    programs.protect_output_files(bundle)
     program_modules = bundle.modules
 
     # Compare the modules that the pool can reach from the called `module`, as far as the bundle has them too.

@@ -48,6 +48,7 @@ def use_bundle(bundle: Bundle, digest: str, is_current: bool) -> Iterator[None]:
         # Start without hooks, and load the bundle as a worker process would. There is no pool code to replace (None).
         hooks.registered.clear()
         tree = enter(bundle, Path(cache), None)
+        programs.protect_output_files(bundle)
         programs.entered = Entered(digest, bundle, Path(cache), lambda: None, tree)
         yield
 

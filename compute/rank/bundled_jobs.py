@@ -129,6 +129,7 @@ class BundledJobs:
 
         cache = self._settings.cache_of(reference.digest)
         tree = enter(bundle, cache, self._pool_finder, self._claim_tree)
+        programs.protect_output_files(bundle)
         # Watch for changes to the files that jobs read.
         self._read_files = None if bundle.only_for else ReadFiles([self._settings.folder])
         programs.entered = Entered(reference.digest, bundle, cache, keep_state, tree)

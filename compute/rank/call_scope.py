@@ -100,6 +100,8 @@ class CallScope:
             else:
                 warn_of_communicators(running, ranks.comm, call.function, call.inputs)
 
+        if programs.output_guard is not None and (refusal := programs.output_guard.find_refusal()):
+            raise refusal
         if programs.lost_files is not None:
             programs.lost_files.begin(running)
         self._call = call
@@ -132,6 +134,8 @@ class CallScope:
             # Turn the function's exception, or a value that is not allowed, into the failure of the call's first job
             # (index 0).
             try:
+                if programs.output_guard is not None:
+                    error = _add_lost_files(error, programs.output_guard.find_refusal())
                 if programs.lost_files is not None:
                     error = _add_lost_files(error, programs.lost_files.end(self._running))
                 if error is not None or self._guard is not None:

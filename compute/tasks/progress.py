@@ -5,7 +5,7 @@ from collections.abc import Iterable
 from typing import Any
 
 from ...protocol.limits import LINES_BYTES_MAX, LINES_MAX
-from ...protocol.log_lines import NOTE
+from ...protocol.log_lines import CUT_ENDING, NOTE
 
 LINE_MAX = 2_000  # the maximum number of characters in a log line
 BUFFER_LINES_MAX = LINES_MAX - 1  # reserve one of the broker's LINES_MAX lines for the count of dropped lines
@@ -75,5 +75,4 @@ def clean(text: str, size_max: int) -> str:
 
 def shorten_line(line: str) -> str:
     """Return a printed line as it fits into a job's log."""
-    ending = " ... the rest of this line is in the pool's log"
-    return line if len(line) <= LINE_MAX else line[: LINE_MAX - len(ending)] + ending
+    return line if len(line) <= LINE_MAX else line[: LINE_MAX - len(CUT_ENDING)] + CUT_ENDING

@@ -16,7 +16,7 @@ from ...client.types.job_ids import parse_id
 from ...common.warnings import warn
 from ...protocol.headers import is_plain_call
 from ...protocol.job_status import JobStatus
-from ...protocol.log_lines import NOTE, STDERR
+from ...protocol.log_lines import CUT_ENDING, NOTE, STDERR
 
 log = logging.getLogger("penstock")
 
@@ -124,15 +124,17 @@ class LogPrinter:
                 self._report_gap(offset, printed)
             else:
                 self._print_line(line)
+                if line.endswith(CUT_ENDING):
+                    self._report_gap(offset, printed)
 
     def _report_gap(self, offset: int, printed: _Printed) -> None:
         if self._prints and not printed.has_gap:
             printed.has_gap = True
             log.error(
-                "some of the lines that job %s/%d has printed are missing here, and are only in the pool's log. A "
-                "function's output arrives whole up to 64 MiB. A task, an MPI call, a study's call or a call that is "
-                "killed keeps only its latest 1,000 lines, up to 64 KiB. Return more text as the result, or write it "
-                "to a file.",
+                "some of the lines that job %s/%d has printed are missing or cut here, and are whole only in the "
+                "pool's log. A function's output arrives whole up to 64 MiB. A task, an MPI call, a study's call or a "
+                "call that is killed keeps only its latest 1,000 lines of 2,000 characters, up to 64 KiB. Return more "
+                "text as the result, or write it to a file.",
                 self._queue, offset,
             )  # fmt: skip
 

@@ -56,6 +56,54 @@ def test_only_a_call_that_leaves_a_file_in_the_pool_s_copy_fails(desk):
     assert f"has written {desk.directory}/input.txt only" in lines[7]
 
 
+@pytest.mark.long
+def test_the_lines_of_a_log_file_in_the_pool_s_copy_reach_the_program(desk):
+    desk.pool("--allow=*", "--no-mpi", "--ranks=1")
+    script = """
+    import logging.handlers
+
+    def work(number):
+        logger = logging.getLogger("work")
+        if not logger.handlers:
+            logger.propagate = False
+            logger.addHandler(logging.handlers.RotatingFileHandler("work.log", maxBytes=20, backupCount=9))
+        logger.error("step %d", number)
+        return number
+
+    run(*([work, number] for number in range(5)))
+    """
+    done = desk.python(ELSEWHERE + script)
+    assert done.stdout.split() == [*"01234"]
+    assert sorted(line for line in done.stderr.splitlines() if "step" in line) == [f"step {n}" for n in range(5)]
+
+
+@pytest.mark.long
+def test_an_edit_of_a_large_file_in_the_pool_s_copy_reaches_no_other_worker(desk):
+    desk.pool("--allow=*", "--no-mpi", "--ranks=2")
+    script = """
+    def wait_for(path):
+        deadline = time.monotonic() + 30
+        while not path.exists() and time.monotonic() < deadline:
+            time.sleep(0.01)
+
+    def edit(meeting):
+        wait_for(meeting / "reading")
+        with open("input.txt", "r+") as file:
+            file.write("EDIT")
+        (meeting / "edited").touch()
+
+    def read(meeting):
+        (meeting / "reading").touch()
+        wait_for(meeting / "edited")
+        return pathlib.Path("input.txt").read_text()[:4]
+
+    run([edit, pathlib.Path.cwd()], [read, pathlib.Path.cwd()])
+    """
+    lines = desk.python(ELSEWHERE.replace('"sent"', '"sent" * 2**18') + script).stdout.splitlines()
+    assert f"has written {desk.directory}/input.txt only" in lines[0]
+    assert lines[1] == "'sent'"
+
+
 ROWS = """
     import concurrent.futures, multiprocessing, sys, penstock, table
 
@@ -102,6 +150,36 @@ def test_a_worker_s_import_may_append_to_the_program_s_file_but_not_empty_it(des
     assert rows == ["header"]
     assert errors.count("rows.csv for writing when it is imported") == errors.count("open it for appending") == 6
     assert run(pool, "'a'  ") == run("fork", "'w'") == ("None\n" * 6, [*"012345", "header"])
+
+
+LOCKING = """
+import fcntl
+FILE = open("rows.lock", "w")
+def add(row):
+    fcntl.lockf(FILE, fcntl.LOCK_EX)
+    with open("rows.csv", "a") as rows:
+        print(row, file=rows)
+    fcntl.lockf(FILE, fcntl.LOCK_UN)
+"""
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("executor", ["fork", "local", "shared"])
+def test_a_worker_s_import_may_open_an_empty_lock_file(desk, executor):
+    if executor == "shared":
+        desk.pool("--allow=*", "--no-mpi")
+    desk.write("table.py", LOCKING)
+    desk.write("rows.py", ROWS)
+    assert desk.run(sys.executable, "rows.py", executor).stdout == "None\n" * 6
+    assert sorted((desk.directory / "rows.csv").read_text().split()) == [*"012345", "header"]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("table", [*TABLES.values(), TABLES["file"].replace("True", "False")], ids=[*TABLES, "buffer"])
+def test_no_call_succeeds_that_writes_to_a_file_which_was_empty_at_the_import(desk, table):
+    desk.write("table.py", table.replace("MODE", "'w'"))
+    desk.write("rows.py", ROWS.replace('table.add("header")', "pass"))
+    assert desk.run(sys.executable, "rows.py", "local").stdout.count("open it for appending") == 6
 
 
 PRINTING = """
@@ -210,7 +288,7 @@ def test_a_running_call_s_lines_arrive_after_a_burst_and_survive_its_crash(desk)
             assert executor.submit(work).exception(60)
     """)
     assert done.stdout.splitlines() == ["x" * 5000, *map(str, range(3000)), "waiting", "seen True"]
-    assert "are missing" not in done.stderr
+    assert "are missing or cut" not in done.stderr
 
 
 @pytest.mark.long
@@ -266,3 +344,15 @@ def test_a_study_in_a_notebook_reports_missing_lines_and_still_reuses_the_result
     assert done.stdout.split()[-900:] == [*map(str, range(2100, 3000))]
     assert done.stderr.count("Return more text as the result") == 1
     assert desk.python(script).stdout == "7\n"
+
+
+@pytest.mark.long
+def test_a_study_in_a_notebook_reports_a_line_that_is_cut(desk):
+    done = desk.python("""
+        import contextlib, io, penstock
+
+        with contextlib.redirect_stdout(io.StringIO()) as output, penstock.Executor.local("study") as executor:
+            executor.submit(lambda: print("x" * 5000)).result(60)
+        print(output.getvalue().count("x"))
+    """)
+    assert done.stderr.count("are missing or cut") == (done.stdout != "5000\n")
