@@ -114,7 +114,7 @@ def recording_losses(connection: BaseConnection | None = None) -> Iterator[None]
     global _has_lost_messages
     # List the batches first, because the flush marks their errors as seen.
     senders = [sender for sender in list(unfinished) if connection in (None, sender.connection)]
-    batches = [batch for sender in senders for batch in _list_unseen_batches(sender)]
+    batches = [batch for sender in senders for batch in list_unseen_batches(sender)]
     try:
         yield
     finally:
@@ -154,7 +154,7 @@ def _list_batches(producer: MessageSender) -> list[Batch]:
     return batches + [batch for batch, (owner, _) in [*SENDER.get().refused.items()] if owner is producer._refused]
 
 
-def _list_unseen_batches(sender: Sender) -> list[Batch]:
+def list_unseen_batches(sender: Sender) -> list[Batch]:
     """Return the program's batches that are unanswered, or whose refusal it has not seen."""
     # A message whose ack is lost is delivered again, and the futures of an executor report their own errors.
     if not isinstance(sender, MessageSender) or sender._waits_later:

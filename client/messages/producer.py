@@ -325,7 +325,8 @@ class BaseProducer[R: BaseReceipt](metaclass=HidingGuesses):
             if self._connection.dead is None:
                 # If the program is being stopped, `unless_abandoned` gives up after a long outage.
                 yield from unless_abandoned(self._connection, self._flush(None, is_closing=True))
-            elif self in at_exit.unfinished:  # In a forked child it is not, since the messages are the parent's.
+            # In a forked child, no producer of the parent is unfinished.
+            elif self in at_exit.unfinished and at_exit.list_unseen_batches(self):
                 self._raise_loss()
         finally:
             self._dead = Closed(f"{self._name()} is closed", "create a new one")

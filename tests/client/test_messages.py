@@ -64,6 +64,8 @@ def test_a_sender_also_waits_if_each_message_needs_a_batch_of_its_own(fake: Fake
         for number in range(IN_FLIGHT_MAX + 1):
             producer.send(b"x", priority=number % 2)
         client._connection.end()  # otherwise the client would wait for the answers
+        with pytest.raises(penstock.Closed, match=f"{IN_FLIGHT_MAX + 1} messages were refused"):
+            producer.close()
     assert under_way == [IN_FLIGHT_MAX]
 
 
