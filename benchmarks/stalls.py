@@ -21,7 +21,7 @@ import penstock
 from penstock.broker import config_file
 from penstock.broker.config import Config
 from penstock.broker.daemon import loop
-from penstock.broker.node.housekeeping import SCAN_MS
+from penstock.broker.node.retention import SCAN_MS
 
 BODY = bytes(100)
 QUEUE, TABLE = "work", "rows"

@@ -441,6 +441,14 @@ class ForgetArrays(NamedTuple):
     ids: tuple[int, ...]
 
 
+class DropResults(NamedTuple):
+    """Stop keeping the results up to the log time `until_ms` beyond their TTL. From protocol 8 on."""
+
+    queue_id: int
+    until_ms: int
+    cause: str  # BY_SIZE or BY_DISK.
+
+
 class DiscardEntries(NamedTuple):
     """Give up the messages and results in these log entries, which are damaged on all nodes."""
 
@@ -900,6 +908,7 @@ KINDS: dict[int, type[Any]] = {
     120: EndOrphans,
     121: StartJobs,
     122: DrainPools,
+    130: DropResults,
 }
 CODES: dict[type[Any], int] = {kind: code for code, kind in KINDS.items()}
 # The commands whose last field is not stored if it is empty. Nodes of all releases must store the same bytes.

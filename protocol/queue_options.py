@@ -12,7 +12,7 @@ docs/reference/protocol.md (a test prints the new table).
 """
 
 import re
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from functools import partial
 from types import NoneType
 from typing import Annotated, Any, NamedTuple, get_args, get_type_hints
@@ -34,6 +34,10 @@ BY_TENANT = "tenant"
 # What a queue can do when it is full.
 REJECT = "reject"
 DROP_OLDEST = "drop_oldest"
+KEEP_RESULTS = "keep_results"
+# Why a queue has dropped results that it had kept beyond their TTL.
+BY_SIZE = "size"
+BY_DISK = "disk"
 
 
 class Option(NamedTuple):
@@ -88,7 +92,10 @@ class Options(NamedTuple):
         3_600_000
     )
     retry_jitter: Annotated[int, _retry(Integer(0, 100), "Random part of the retry delay, in percent.")] = 0
-    result_ttl_ms: Annotated[int, _queue(Milliseconds(0), "How long outcomes of jobs are kept.")] = 86_400_000
+    result_ttl_ms: Annotated[int, _queue(Milliseconds(0), "How long outcomes of jobs are kept at least.")] = 86_400_000
+    keep_results: Annotated[
+        int | None, _queue(Bytes(1), "Size up to which older outcomes stay too. Setting result_ttl turns it off.")
+    ] = 1 << 30
     unique_ms: Annotated[int, _queue(Milliseconds(0), "How long a deduplication id is remembered.")] = 86_400_000
     result_queue: Annotated[str | None, _queue(QueueName(PUSH), "Queue to which job results are also published.")] = (
         None
@@ -158,6 +165,11 @@ def get_changeable_options(kind: str) -> dict[str, Option]:
     return {name: option for name, option in OPTIONS.items() if kind in option.of and not option.fixed}
 
 
+def has_all_options(options: Mapping[str, Any]) -> bool:
+    """Return whether these are all the options of a queue that can be changed. `keep_results` may be missing."""
+    return options.keys() >= get_changeable_options(QUEUE).keys() - {KEEP_RESULTS}
+
+
 def option_text(name: str, value: Any) -> str:
     """Return a packed option as users write it, such as `rate=30/m` or `retry_delay=10m`."""
     if value is not None and name.endswith("_ms"):
@@ -177,6 +189,38 @@ def is_same(name: str, first: Any, second: Any) -> bool:
 def options_of(options: Options, kind: str) -> dict[str, Any]:
     """Return the options that apply to this type of object (queue, topic or table), as a dictionary."""
     return {name: value for name, value in options._asdict().items() if kind in OPTIONS[name].of}
+
+
+def change_options(options: Options, changes: Mapping[str, Any], unset: Collection[str] = ()) -> Options:
+    """Return the options with these changes. `unset` names the changes that restore a default.
+
+    A user who sets `result_ttl` wants results to be deleted then. So that turns `keep_results` off, unless it is given
+    too. Unsetting `result_ttl` turns it on again.
+    """
+    options = options._replace(**changes)
+    is_size_given = KEEP_RESULTS in changes and KEEP_RESULTS not in unset
+    if is_size_given or "result_ttl_ms" not in changes:
+        return options
+    if "result_ttl_ms" in unset:
+        return options._replace(keep_results=options.keep_results or OPTIONS[KEEP_RESULTS].default)
+    return options._replace(keep_results=None)
+
+
+def imply_keep_results(result_ttl_ms: int | None) -> int | None:
+    """Return the `keep_results` of a queue that was stored without it. Only the default TTL counts as not set."""
+    size: int = OPTIONS[KEEP_RESULTS].default
+    return size if result_ttl_ms in (None, OPTIONS["result_ttl_ms"].default) else None
+
+
+def omit_implied(options: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the options to store, without `keep_results` if `result_ttl_ms` implies it."""
+    implied_size = imply_keep_results(options.get("result_ttl_ms"))
+    return {name: value for name, value in options.items() if name != KEEP_RESULTS or value != implied_size}
+
+
+def read_options(stored: Mapping[str, Any]) -> Options:
+    """Return the options of a queue from the result of `omit_implied`."""
+    return Options(**{KEEP_RESULTS: imply_keep_results(stored.get("result_ttl_ms")), **stored})
 
 
 def check_options(options: Mapping[str, Any], kind: str | None = None) -> dict[str, Any]:

@@ -6,6 +6,9 @@ A `Queue` object represents a queue or a topic. A queue has a single consumer gr
 to `state.touched_queues` are written at the next checkpoint. `state.protocol` is the cluster's protocol version.
 """
 
+from collections.abc import Sequence
+from typing import Any
+
 from ...common.errors import AlreadyExists, InvalidArgument, LeaseLost, LimitReached
 from ...peers import commands as cmd
 from ...peers.entry import Entry
@@ -17,11 +20,14 @@ from ...protocol.queue_options import (
     RETRY_OPTIONS,
     TABLE,
     Options,
+    change_options,
     check_fairness,
     check_options,
     check_result_queue,
+    imply_keep_results,
 )
-from ...protocol.version import LONG_LIFE_PROTOCOL
+from ...protocol.version import KEEPING_PROTOCOL, LONG_LIFE_PROTOCOL
+from ..queues.outcomes import Dropped
 from ..queues.queue import Queue
 from ..state.queue_info import queue_info, table_info
 from ..state.sessions import Body
@@ -50,7 +56,7 @@ def create(state: State, entry: Entry, command: cmd.Create) -> Body:
         kind = state.queues.named[command.name].kind if command.name in state.queues else TABLE
         raise AlreadyExists(f"{kind} {command.name} exists already", "choose another name, or use the existing one")
 
-    options = Options(**check_options(command.options, command.kind))
+    options = _change_options(state, Options(), check_options(command.options, command.kind))
     user = state.user_in(entry.session)
     if command.kind == TABLE:
         if command.name.endswith(DEAD_SUFFIX):
@@ -89,7 +95,7 @@ def configure(state: State, entry: Entry, command: cmd.Configure) -> Body:
     for name, value in changes.items():
         if OPTIONS[name].fixed and value != getattr(queue.options, name):
             raise InvalidArgument(f"{name} of {queue.name} cannot be changed", "set it when you create the queue")
-    options = queue.options._replace(**changes)
+    options = _change_options(state, queue.options, changes, command.unset)
     _check_result_queue(state, queue.name, options)
     _check_fairness(state, options, changes.get("fair_by"))
 
@@ -101,6 +107,14 @@ def configure(state: State, entry: Entry, command: cmd.Configure) -> Body:
     state.touched_queues.add(queue.id)
     state.emit(f"{queue.kind}.configured", queue.name, options=command.options)
     return queue_info(state, queue, state.stamp_ms) | ({"notes": notes} if notes else {})
+
+
+def _change_options(state: State, options: Options, changes: dict[str, Any], unset: Sequence[str] = ()) -> Options:
+    """Return the options with these changes. Earlier protocols cannot store that the default TTL was set."""
+    options = change_options(options, changes, unset)
+    if state.protocol < KEEPING_PROTOCOL:
+        return options._replace(keep_results=imply_keep_results(options.result_ttl_ms))
+    return options
 
 
 def _switch_options(state: State, queue: Queue, options: Options, command: cmd.Configure) -> list[str]:
@@ -245,8 +259,17 @@ def sweep(state: State, entry: Entry, command: cmd.Sweep) -> Body:
 
 
 def forget_outcomes(state: State, entry: Entry, command: cmd.ForgetOutcomes) -> Body:
-    """Forget the outcomes of jobs that finished more than `result_ttl_ms` ago."""
+    """Forget the oldest outcomes of a queue, which have expired."""
     state.forget(state.queue(command.queue), command.entry_index)
+    return {}
+
+
+def drop_results(state: State, entry: Entry, command: cmd.DropResults) -> Body:
+    """Let the results up to a time expire. Later commands forget them."""
+    queue = state.queues.with_id(command.queue_id)
+    if queue is not None and command.until_ms > queue.outcomes.dropped.until_ms:
+        queue.outcomes.dropped = Dropped(command.until_ms, command.cause)
+        state.touched_queues.add(queue.id)
     return {}
 
 

@@ -18,7 +18,7 @@ from ...protocol.job_status import JobStatus
 from ...protocol.limits import OWNER_MAX, REASON_KEPT_MAX, REASON_LISTED_MAX
 from ...protocol.queue_options import DROP_OLDEST, QUEUE
 from ...protocol.runs import slice_runs
-from ...protocol.version import LONG_LIFE_PROTOCOL, RESULTS_PROTOCOL, TASKS_PROTOCOL
+from ...protocol.version import KEEPING_PROTOCOL, LONG_LIFE_PROTOCOL, RESULTS_PROTOCOL, TASKS_PROTOCOL
 from ..queues import job_records
 from ..queues.consumer_group import Group
 from ..queues.leases import Lease
@@ -114,6 +114,7 @@ def record_outcome(
     dead_offset: int = -1,
     message: tuple[int, int, dict[str, Any] | None] | None = None,
     runs: cmd.Runs = (),
+    message_bytes: int = 0,
 ) -> None:
     """Record the outcome of jobs that the current command has finished.
 
@@ -121,16 +122,26 @@ def record_outcome(
     job has its own. `dead_offset` is their offset in the dead-letter queue. For both numbers, -1 means none.
 
     `message` locates the kept messages of cancelled jobs, as (entry index, index in the payload, properties). `runs`
-    has the consumer's measurements of the jobs.
+    has the consumer's measurements of the jobs, and `message_bytes` is the size of the kept messages.
     """
+    size = measure_outcome(state, queue, span.first, span.end, message_bytes)
     outcome = Outcome(
         span.first, span.end - span.first, state.applied, start, is_per_job, status, reason, span.attempt,
         span.failures, state.stamp_ms, dead_offset, queue.extents.at(span.first).stamp_ms, holder.since_ms,
-        holder.owner, message, runs,
+        holder.owner, message, runs, size,
     )  # fmt: skip
     if queue.outcomes.add(outcome):
         # Keep the current log entry for as long as the outcomes are stored.
         state.references.add(state.applied, state.applied)
+
+
+def measure_outcome(state: State, queue: Queue, first: int, end: int, message_bytes: int = 0) -> int:
+    """Return the `size` of the outcome that the current command gives to the jobs [first, end)."""
+    if state.protocol < KEEPING_PROTOCOL:
+        return 0
+    size = state.uncounted_bytes + message_bytes
+    state.uncounted_bytes = 0
+    return size + queue.job_records.measure(first, end) if queue.job_records.rows else size
 
 
 def record_cancelled(
@@ -158,7 +169,10 @@ def record_cancelled(
             # Prevent that log entry from being deleted.
             state.references.add(extent.entry_index, state.applied)
         part = span._replace(first=first, end=end)
-        record_outcome(state, queue, part, JobStatus.CANCELLED, reason, holder=holder, message=message)
+        size = extent.size * (end - first) // extent.count if is_kept else 0
+        record_outcome(
+            state, queue, part, JobStatus.CANCELLED, reason, holder=holder, message=message, message_bytes=size
+        )
 
 
 def end_messages(state: State, queue: Queue, group: Group, span: Span, status: str, reason: str) -> None:

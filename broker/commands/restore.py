@@ -46,6 +46,7 @@ from ..state.pool_history import Period
 from ..state.sessions import Body
 from ..state.state import State
 from . import publish
+from .endings import measure_outcome
 
 DONE = -1  # A special `due_ms` value that marks messages which a group has finished.
 type Part = cmd.StoredMessages | cmd.EndedJobs
@@ -409,6 +410,7 @@ def _add_outcome(
             part.status, part.reason, part.attempt, part.failures, translator.stamp_ms(part.ended_ms), part.dead_offset,
             translator.stamp_ms(part.submitted_ms), translator.stamp_ms(part.leased_ms), part.owner,
             runs=slice_runs(runs, part.first, part.first + part.count),
+            size=measure_outcome(state, queue, part.first, part.first + part.count),
         )  # fmt: skip
         if message_properties is not None:
             outcome = outcome._replace(start=-1, message=(state.applied, start, message_properties or None))

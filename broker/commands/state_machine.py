@@ -141,6 +141,7 @@ HANDLERS: dict[type[Any], Handler] = {
     cmd.ResolveDependencies: dependencies.resolve,
     cmd.EndOrphans: dependencies.end_orphans,
     cmd.ForgetOutcomes: admin.forget_outcomes,
+    cmd.DropResults: admin.drop_results,
     cmd.ForgetArrays: job_arrays.forget_arrays,
     cmd.ForgetIds: publish.forget_ids,
     cmd.TrimTopic: topics.trim,
@@ -166,6 +167,9 @@ class StateMachine:
         sequence = entry.sequence
         assert entry.index == state.applied + 1, (entry.index, state.applied)
         state.applied = entry.index
+        state.uncounted_bytes = len(entry.payload)
+        if entry.values:
+            state.uncounted_bytes += state.values.measure_unheld(entry.values)
         # The state's timestamp must never decrease, and the first entry of a Raft term has no timestamp.
         if entry.stamp_ms > state.stamp_ms:
             state.stamp_ms = entry.stamp_ms

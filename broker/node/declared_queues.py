@@ -5,7 +5,8 @@ from collections.abc import Sequence
 
 from ...common.errors import PenstockError
 from ...peers import commands as cmd
-from ...protocol.queue_options import OPTIONS, TABLE, is_same, option_text
+from ...protocol.queue_options import KEEP_RESULTS, OPTIONS, TABLE, is_same, option_text
+from ...protocol.version import KEEPING_PROTOCOL
 from ..queues.queue import Queue
 from .limit_checks import CREATION_CHECKS
 from .turn_context import TurnContext
@@ -29,6 +30,8 @@ class DeclaredQueues:
         state = context.state
         # Some options need users, which a new broker has after a moment.
         if self._commands and self._needs_users and not state.access.realm:
+            return
+        if state.protocol < KEEPING_PROTOCOL and any(KEEP_RESULTS in declared.options for declared in self._commands):
             return
 
         self.term = context.raft.term

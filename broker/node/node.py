@@ -54,6 +54,7 @@ from .flush_overlap import FlushOverlap
 from .housekeeping import RESUME_MS, Housekeeping
 from .internal_errors import InternalErrors
 from .log_time import LogTime
+from .older_results import is_disk_short
 from .outbox import Message, Outbox
 from .request_handler import RequestHandler
 from .slow_commits import SlowCommits
@@ -169,7 +170,9 @@ class Node:
         applier = Applier(state_machine, self.raft, disk, self.errors, self._with_configured)
         self.context = TurnContext(applier, self.raft, disk, limits, surroundings, self.counters, self.errors, log_ms)
         schedule_runner = ScheduleRunner(state_machine.state, self.calendar, limits.schedule_rate)
-        self.housekeeping = Housekeeping(state_machine.state, schedule_runner, log_ms)
+        self.housekeeping = Housekeeping(
+            state_machine.state, schedule_runner, log_ms, partial(is_disk_short, self.context)
+        )
 
         connections = ClientConnections(
             self.context,
@@ -486,6 +489,10 @@ class Node:
                 continue
             if isinstance(command, cmd.EndSession):
                 self.requests.end_session(command.session)
+
+        if self.housekeeping.retention.needs_checkpoint:
+            self.housekeeping.retention.needs_checkpoint = False
+            self.checkpoint_policy.is_overdue = True
 
     def _plan_promotion(self, now_ms: int) -> cmd.SetMembers | None:
         """Return the command that gives a vote to a non-voting member that has caught up with the log, or None."""

@@ -27,7 +27,7 @@ from ...protocol.incarnations import INCARNATIONS
 from ...protocol.large_values import PART_BYTES
 from ...protocol.limits import RANGES_MAX
 from ...protocol.notices import NOTICES, OUTBOX, TRIED, WATCHES
-from ...protocol.queue_options import INTERNAL_PREFIX, OPTIONS, QUEUE, TABLE, options_of
+from ...protocol.queue_options import INTERNAL_PREFIX, KEEP_RESULTS, OPTIONS, QUEUE, TABLE, omit_implied, options_of
 from ...protocol.reuse import SAVED_VALUES
 from ...protocol.runs import slice_runs
 from ...protocol.values import unpack
@@ -578,8 +578,9 @@ class Reader:
 
 
 def _non_default_options(options: Any, kind: str) -> dict[str, Any]:
-    """Return the options that differ from their defaults."""
-    return {name: value for name, value in options_of(options, kind).items() if value != OPTIONS[name].default}
+    """Return the options that differ from their defaults. The default of `keep_results` depends on `result_ttl`."""
+    stored = omit_implied(options_of(options, kind))
+    return {name: value for name, value in stored.items() if value != OPTIONS[name].default or name == KEEP_RESULTS}
 
 
 def _non_empty(**fields: Any) -> Record:

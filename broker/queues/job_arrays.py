@@ -1,7 +1,7 @@
 """Records which jobs were submitted as one array, so that their outcomes expire together.
 
-The retention scan keeps the outcome of every member of an array. It forgets an array `result_ttl_ms` after the end of
-its last job. Arrays can overlap, because a submission may return jobs that exist already.
+The retention scan keeps the outcome of every member of an array. An array expires like the outcome of its last
+job. Arrays can overlap, because a submission may return jobs that exist already.
 """
 
 from collections.abc import Callable, Iterable, Iterator

@@ -86,6 +86,12 @@ class JobRecords:
                 yield first, stop, record
                 first = stop
 
+    def measure(self, first: int, end: int) -> int:
+        """Return roughly how many bytes the logs and errors of the jobs [first, end) take."""
+        # A record that several outcomes share counts for the outcome of its first job.
+        records = [record for start, _, record in self.along(first, end) if record and record.first == start]
+        return sum([len(record.error) + sum(map(len, record.lines)) for record in records])
+
     def all(self) -> Iterator[JobRecord]:
         """Yield all records in offset order."""
         return (record for _, record in self._records.scan())

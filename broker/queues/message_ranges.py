@@ -129,6 +129,9 @@ class Outcome(NamedTuple):
     message: tuple[int, int, dict[str, Any] | None] | None = None
     # The runs that completed the jobs, sorted by offset. A `part` may also have the runs of other jobs. From format 9.
     runs: tuple[RunFields, ...] = ()
+    # The bytes that the outcome keeps on disk. The first outcome of a log entry counts the whole entry, and a `part`
+    # has the size of its whole outcome. From format 13 on.
+    size: int = 0
 
     def part(self, first: int, end: int) -> Outcome:
         """Return the part of this outcome that covers the jobs [first, end)."""

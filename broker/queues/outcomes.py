@@ -1,13 +1,13 @@
 """The outcomes of a queue's finished jobs, indexed by offset and by the order in which they finished.
 
-The jobs that one log entry finished are called a *step*. Outcomes are forgotten after `result_ttl_ms`, one step at a
-time. A client can ask to forget individual outcomes earlier.
+The jobs that one log entry finished are called a *step*. Outcomes expire by the options `result_ttl_ms` and
+`keep_results`, and are forgotten one step at a time. A client can ask to forget individual outcomes earlier.
 
 `OutcomeCounts` counts the jobs with each status in each block of adjacent offsets. So a search for a few dead jobs
 among a million others reads only the blocks that contain dead jobs.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
 import msgpack
@@ -20,6 +20,19 @@ from .ranges import RangeSet
 
 BLOCK: Final = 1 << 10  # Job statuses are counted per block of this many consecutive offsets.
 ACKED_MAX: Final = 10_000  # The most ranges of acked jobs that are kept. Beyond this, the lowest ranges are forgotten.
+JOB_BYTES: Final = 1 << 10  # For `keep_results`, each job counts as this much at least, which limits their number.
+
+
+def weigh_results(size: int, job_count: int, array_count: int) -> int:
+    """Return the size that `keep_results` limits. Arrays count too, because arrays of acked jobs have no outcomes."""
+    return max(size, JOB_BYTES * max(job_count, array_count))
+
+
+class Dropped(NamedTuple):
+    """The log time up to which a queue with `keep_results` has given up its results, and why it last did so."""
+
+    until_ms: int = -1
+    cause: str = ""
 
 
 class OutcomeCounts:
@@ -33,6 +46,10 @@ class OutcomeCounts:
     def __init__(self) -> None:
         self.totals: dict[str, int] = {}
         self.blocks: dict[str, dict[int, int]] = {}
+
+    @property
+    def total(self) -> int:
+        return sum(self.totals.values())
 
     def add(self, outcome: Outcome, sign: int = 1) -> None:
         """Count the jobs of an outcome. Pass `sign=-1` to subtract them when the outcome is forgotten."""
@@ -87,11 +104,15 @@ def _step_of(raw: bytes) -> Step:
 
 
 def _pack_step(step: Step) -> bytes:
-    """Pack a step. The stored format omits the last two fields if they are unused."""
-    packed: bytes = msgpack.packb(
-        [outcome if outcome.runs else outcome[:-1] if outcome.message else outcome[:-2] for outcome in step.values()]
-    )
+    packed: bytes = msgpack.packb([outcome if outcome.size else _trim(outcome) for outcome in step.values()])
     return packed
+
+
+def _trim(outcome: Outcome) -> tuple[Any, ...]:
+    """Return the stored fields of an outcome without a size. The format omits the last three if they are unused."""
+    if outcome.runs:
+        return outcome[:-1]
+    return outcome[:-2] if outcome.message else outcome[:-3]
 
 
 def entries_of(entry_index: int, step: Iterable[Outcome]) -> list[int]:
@@ -109,13 +130,15 @@ class Outcomes:
     The outcomes of jobs that finished in log entries up to index `floor` have been forgotten.
     """
 
-    __slots__ = ("_locators", "_steps", "acked", "counts", "floor", "forgotten", "retained")
+    __slots__ = ("_locators", "_steps", "acked", "bytes", "counts", "dropped", "floor", "forgotten", "retained")
 
     def __init__(self, queue_id: int, store: RowStore) -> None:
         self.floor = 0  # The outcomes from log entries up to this index have been forgotten.
         # For each log entry of which only some outcomes were forgotten, the offsets of the forgotten jobs.
         self.forgotten: dict[int, RangeSet] = {}
         self.counts = OutcomeCounts()
+        self.bytes = 0  # The sum of the sizes of the outcomes in all stored steps.
+        self.dropped = Dropped()
         self.acked = RangeSet()  # Jobs that were acked. They are done but have no stored outcome.
         # Jobs that a user has forgotten, but whose outcomes stay for their unfinished children.
         self.retained = RangeSet()
@@ -134,6 +157,7 @@ class Outcomes:
         step[outcome.first] = outcome
         self._locators.put(number(outcome.first), Locator(outcome.first, outcome.count, outcome.entry_index))
         self.counts.add(outcome)
+        self.bytes += outcome.size
         return is_first
 
     def record_acked(self, first: int, end: int) -> None:
@@ -286,6 +310,7 @@ class Outcomes:
     def _drop(self, entry_index: int, step: Step) -> None:
         self._steps.remove(number(entry_index), step)
         for outcome in step.values():
+            self.bytes -= outcome.size
             self._locators.remove(number(outcome.first), Locator(outcome.first, outcome.count, entry_index))
 
     def pack(self) -> list[Any]:
@@ -297,6 +322,16 @@ class Outcomes:
             # The stored format omits this field if it is empty.
             *([self.acked.pack()] if self.acked else []),
         ]
+
+    def pack_keeping(self) -> tuple[Any, ...]:
+        """Return the size of the outcomes and the fields of `dropped`, or nothing if they are unused."""
+        return (self.bytes, *self.dropped) if self.bytes or self.dropped.cause else ()
+
+    def restore_keeping(self, packed: Sequence[Any]) -> None:
+        """Load the fields that `pack_keeping` returned."""
+        if packed:
+            self.bytes = packed[0]
+            self.dropped = Dropped(*packed[1:])
 
     def restore(self, packed: Any) -> None:
         """Load the fields that `pack` returned."""

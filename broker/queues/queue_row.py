@@ -6,7 +6,7 @@ from typing import Any, NamedTuple
 import msgpack
 
 from ...peers.commands import JobKinds
-from ...protocol.queue_options import NEW_OPTIONS, OPTIONS, QUEUE, Options, options_of
+from ...protocol.queue_options import NEW_OPTIONS, OPTIONS, QUEUE, omit_implied, options_of, read_options
 from ..rows.row_store import RowStore, number
 from .consumer_group import Group
 from .key_order import KeyOrder
@@ -75,6 +75,7 @@ class QueueRow(NamedTuple):
     sizes: Sequence[Any] = ()  # The fields of `MessageSizes`, from disk format 11 on.
     incarnation: str = ""  # From disk format 11 on.
     held: tuple[tuple[int, int], ...] = ()  # The ranges of `Outcomes.retained`. From disk format 11 on.
+    keeping: Sequence[Any] = ()  # The result of `Outcomes.pack_keeping`. From disk format 13 on.
 
     def is_quiet(self) -> bool:
         """Return whether the queue has no leases and no data waiting to be deleted or measured."""
@@ -98,7 +99,7 @@ def row_of(queue: Queue, leases: list[Lease]) -> tuple[Any, ...]:
     for lease in leases:
         leases_by_group.setdefault(lease.group.name, []).append(lease)
 
-    options = options_of(queue.options, queue.kind)
+    options = omit_implied(options_of(queue.options, queue.kind))
     for name in NEW_OPTIONS:  # The stored format omits them if they are unused.
         if name in options and options[name] == OPTIONS[name].default:
             del options[name]
@@ -110,7 +111,7 @@ def row_of(queue: Queue, leases: list[Lease]) -> tuple[Any, ...]:
         queue.message_ids.count, queue.rate_limiter.next_us,
         [_group_row(group, leases_by_group.get(group.name, [])) for group in queue.groups.values()], queue.user,
         [*queue.task_options.items()], queue.arrays.pack(), sorted(queue.set_options.items()), queue.sizes.pack(),
-        queue.incarnation, tuple(queue.outcomes.retained),
+        queue.incarnation, tuple(queue.outcomes.retained), queue.outcomes.pack_keeping(),
     )  # fmt: skip
 
     # The stored format omits unused trailing fields.
@@ -163,7 +164,7 @@ def read_row(store: RowStore, queue_id: int) -> QueueRow:
 
 def queue_of(row: QueueRow, store: RowStore, clock: WallClock) -> Queue:
     """Build a `Queue` from its checkpoint row, without its leases, pending messages and job dependencies."""
-    queue = Queue(row.id, row.name, row.kind, Options(**row.options), row.created_ms, store, clock)
+    queue = Queue(row.id, row.name, row.kind, read_options(row.options), row.created_ms, store, clock)
     queue.paused = row.paused
     queue.deleted = row.deleted
     queue.next = row.next
@@ -175,6 +176,7 @@ def queue_of(row: QueueRow, store: RowStore, clock: WallClock) -> Queue:
     queue.rate_limiter.next_us = row.rate_us
 
     queue.outcomes.restore(row.outcomes)
+    queue.outcomes.restore_keeping(row.keeping)
     queue.sizes.restore(row.sizes)
     queue.incarnation = row.incarnation
     queue.outcomes.retained = RangeSet(row.held)

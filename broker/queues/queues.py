@@ -10,14 +10,14 @@ from typing import Any, final
 
 from ...protocol.incarnations import INCARNATIONS
 from ...protocol.job_status import JobStatus
-from ...protocol.queue_options import TOPIC, Options
+from ...protocol.queue_options import TOPIC, Options, read_options
 from ..earlier_rows import has_counts
 from ..rows.row_store import RowStore
 from .extents import Extents
 from .job_arrays import JobArrays
 from .leases import Lease
 from .message_ids import MessageIds
-from .outcomes import Outcomes
+from .outcomes import Outcomes, weigh_results
 from .queue import Queue
 from .queue_row import GroupRow, QueueRow, queue_of, read_row
 from .wall_clock import WallClock
@@ -31,7 +31,7 @@ class IdleQueue:
     failed parent might have cancelled one of its jobs.
     """
 
-    __slots__ = ("_next_expiry_ms", "id", "kind", "may_have_children", "name", "user")
+    __slots__ = ("_next_expiry", "id", "kind", "may_have_children", "name", "user")
 
     def __init__(self, row: QueueRow) -> None:
         self.id = row.id
@@ -45,35 +45,54 @@ class IdleQueue:
         if self.may_have_children and row.next <= GroupRow(*row.groups[0]).floor:
             counts = row.outcomes[2] if has_counts(row.outcomes) else ()
             self.may_have_children = any(status == JobStatus.CANCELLED for status, *_ in counts)
-        self._next_expiry_ms: int | None = None  # The cached result of `next_expiry_ms`.
+        self._next_expiry: tuple[bool, int] | None = None  # The last argument and result of `next_expiry_ms`.
 
-    def next_expiry_ms(self, store: RowStore) -> int:
-        """Return the earliest time at which one of the queue's outcomes, deduplication ids or messages can expire."""
-        if self._next_expiry_ms is None:
-            self._next_expiry_ms = min(self._expiry_times(store))
-        return self._next_expiry_ms
+    def next_expiry_ms(self, store: RowStore, keeps_older: bool) -> int:
+        """Return the earliest time at which one of the queue's outcomes, deduplication ids or messages can expire.
 
-    def _expiry_times(self, store: RowStore) -> Iterator[int]:
+        `keeps_older` says whether the queue can keep as many results as its option `keep_results` allows.
+        """
+        if self._next_expiry is None or self._next_expiry[0] != keeps_older:
+            self._next_expiry = keeps_older, min(self._expiry_times(store, keeps_older))
+        return self._next_expiry[1]
+
+    def _expiry_times(self, store: RowStore, keeps_older: bool) -> Iterator[int]:
         """Yield the next expiry time of the queue's job arrays, outcomes, deduplication ids and retained messages.
 
         The times are read from disk without loading the queue. 0 means that something may be due already.
         """
         row = read_row(store, self.id)
-        options = Options(**row.options)
+        options = read_options(row.options)
 
-        if row.arrays:
-            (arrays := JobArrays(self.id, store)).restore(row.arrays)
-            # No array has finished by the time -1, so `find_ended_by` returns the earliest end as its second result.
-            yield 0 if arrays.purged else arrays.find_ended_by(-1, 1)[1] + options.result_ttl_ms
-        # The oldest outcomes expire first.
-        for _, step in islice(Outcomes(self.id, store).steps_after(0), 1):
-            yield step[0].stamp_ms + options.result_ttl_ms
+        yield from _list_result_expiries(row, options, store, keeps_older)
         yield MessageIds(self.id, store).next_recheck_ms()
 
         has_retention = (options.retention_ms, options.retention_bytes, options.retention_messages) != (None,) * 3
         if has_retention and Extents(self.id, store):
             # Only the loaded topic can tell when its messages expire, so report that they may have expired already.
             yield 0
+
+
+def _list_result_expiries(row: QueueRow, options: Options, store: RowStore, keeps_older: bool) -> list[int]:
+    """Return the times at which the oldest array and the oldest outcome of an idle queue can expire."""
+    outcomes = Outcomes(row.id, store)
+    outcomes.restore_keeping(row.keeping)
+    ends_ms = [step[0].stamp_ms for _, step in islice(outcomes.steps_after(0), 1)]
+    has_outcomes = bool(ends_ms)
+
+    arrays = JobArrays(row.id, store)
+    if row.arrays:
+        arrays.restore(row.arrays)
+        if arrays.purged:
+            return [0]
+        # No array has finished by the time -1, so `find_ended_by` returns the earliest end as its second result.
+        ends_ms.append(arrays.find_ended_by(-1, 1)[1])
+
+    if keeps_older and has_outcomes and options.keep_results is not None:
+        outcomes.restore(row.outcomes)
+        if weigh_results(outcomes.bytes, outcomes.counts.total, arrays.count) <= options.keep_results:
+            ends_ms = [ended_ms for ended_ms in ends_ms if ended_ms <= outcomes.dropped.until_ms]
+    return [ended_ms + options.result_ttl_ms for ended_ms in ends_ms]
 
 
 class Queues(Mapping[str, Queue]):

@@ -3,8 +3,8 @@
 from typing import Any
 
 from ...protocol.access import DEAD_SUFFIX
-from ...protocol.queue_options import QUEUE, TABLE, options_of
-from ...protocol.version import LONG_LIFE_PROTOCOL
+from ...protocol.queue_options import KEEP_RESULTS, QUEUE, TABLE, options_of
+from ...protocol.version import KEEPING_PROTOCOL, LONG_LIFE_PROTOCOL
 from ..queues.consumer_group import Group
 from ..queues.extents import Extents
 from ..queues.queue import Queue
@@ -81,6 +81,10 @@ def queue_info(state: State, queue: Queue, now_ms: int, group_name: str | None =
     # List the names of the retry options that were set for the queue.
     if queue.kind == QUEUE and state.protocol >= LONG_LIFE_PROTOCOL and (overrides := queue.overrides()):
         info["overrides"] = [*overrides]
+    if state.protocol < KEEPING_PROTOCOL:
+        info["options"].pop(KEEP_RESULTS, None)
+    elif (dropped := queue.outcomes.dropped).cause:
+        info["dropped_results"] = {"until_ms": queue.clock.at(dropped.until_ms), "cause": dropped.cause}
     return info
 
 

@@ -97,6 +97,8 @@ class State(Meter):
         super().__init__()
         self.rows = RowStore(disk, self)
         self.applied = 0  # The index of the last applied log entry.
+        # The size of that entry and its large values, until an outcome counts it. Checkpoints do not need it.
+        self.uncounted_bytes = 0
         self.stamp_ms = 0  # The log time of the last applied entry.
         self.clock = WallClock()
         self.protocol = 1  # The protocol version that all nodes support; see protocol/version.py.

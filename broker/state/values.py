@@ -73,6 +73,10 @@ class Values:
         """Return the values that a log entry holds."""
         return (self.count and self._holds.get(number(entry_index))) or NO_VALUES
 
+    def measure_unheld(self, ids: tuple[str, ...]) -> int:
+        """Return the size of the values among these that no log entry holds yet."""
+        return sum([value.size for value in map(self.get, ids) if value is not None and not value.holders])
+
     def parts_after(self, id: str, position: int) -> Iterator[tuple[int, int]]:
         """Yield the end and the log index of each part of a value that ends after `position`, in order."""
         prefix = id.encode()

@@ -308,8 +308,9 @@ def cancel(options: Options, /, ids: tuple[str, ...], is_all: bool, **wanted: An
 def forget(options: Options, /, ids: tuple[str, ...], is_all: bool, **wanted: Any) -> int:
     """Delete the results, errors and logs of finished jobs.
 
-    Pass job ids, or a queue together with filters or --all. The broker also deletes this data automatically after the
-    queue's --result-ttl. Dead letters are kept. The parents of unfinished jobs stay until those jobs have finished.
+    Pass job ids, or a queue together with filters or --all. The broker also deletes this data automatically, by the
+    queue's --keep-results and --result-ttl. Dead letters are kept. The parents of unfinished jobs stay until those jobs
+    have finished.
 
     \b
     Examples:

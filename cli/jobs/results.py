@@ -67,14 +67,14 @@ def outcomes_of(jobs: JobArray) -> Iterator[JobOutcome]:
 
     A large result is downloaded only at its turn, so that many of them need no more memory than one.
     """
-    from ...client.jobs.outcomes import explain_cancelled, fetch_large  # Imported late to keep startup fast.
+    from ...client.jobs.outcomes import explain_outcomes, fetch_large  # Imported late to keep startup fast.
     from ...protocol.large_values import is_stub
 
     reader = jobs._in_order(None)
     reader._reading.keeps_stubs = True
     while not reader.over:
         outcomes = jobs._run(reader.more())
-        jobs._run(explain_cancelled(outcomes))
+        jobs._run(explain_outcomes(outcomes))
         for outcome in outcomes:
             if outcome.data and is_stub(outcome.data):
                 outcome = copy(outcome)  # The page must not keep the downloaded result alive.

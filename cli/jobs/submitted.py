@@ -46,19 +46,21 @@ def submit_jobs(client: Client, spec: JobSpec, packed: PackedJobs, options: Opti
 
 
 def note_retention(client: Client, jobs: JobArray, options: Options) -> None:
-    """Say how long the results of an array are kept. With --json, say nothing, because stderr is only for errors."""
+    """Say so if time alone will delete the results of an array. With --json, stderr is only for errors."""
     from ...client.jobs.keeping import suggest_longer_ttl  # Imported late to keep startup fast.
 
     if len(jobs) < 2 or options.json:
         return
 
     try:
-        ttl_ms = client.describe(jobs.queue).options["result_ttl_ms"]
-        ttl_text = duration_text(ttl_ms)
+        queue_options = client.describe(jobs.queue).options
     except PenstockError:  # The jobs are stored, so their ids must be printed in any case.
-        ttl_ms = 0
-        ttl_text = "the queue's --result-ttl"
+        return
+    if queue_options.get("keep_results") is not None:
+        return
 
+    ttl_ms = queue_options["result_ttl_ms"]
+    ttl_text = duration_text(ttl_ms)
     output.print_note(
         f"results are kept for {ttl_text} after the last job ends; for longer: {suggest_longer_ttl(jobs.queue, ttl_ms)}"
     )

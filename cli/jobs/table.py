@@ -38,7 +38,7 @@ def select_jobs(client: Client, id: str, latest: bool) -> JobArray:
     if not jobs and rights_notice:
         raise NotFound(f"queue {id} has no jobs of yours to save", rights_notice)
     if not jobs:
-        raise NotFound(f"queue {id} has no jobs to save", "a queue keeps finished jobs for its --result-ttl")
+        raise NotFound(f"queue {id} has no jobs to save", "--keep-results and --result-ttl say how long they stay")
 
     if rights_notice:
         output.print_note(f"warning: {rights_notice}, so only those get a row, as long as they are kept")
@@ -118,7 +118,7 @@ def _read_rows(
             yield dict(columns_of(row)), row.get(APPENDED, {})
 
     if counts.keys() == {JobStatus.EXPIRED} and target != STDOUT and path.exists():
-        hint = "a queue keeps them for its --result-ttl; name another file to save the table anyway"
+        hint = "name another file to save the table anyway"
         raise NotFound(f"the results of all these jobs have expired, so {target} stays as it is", hint)
     if counts[RETRIED]:
         print_retried_note(counts[RETRIED])

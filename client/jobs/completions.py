@@ -26,7 +26,7 @@ from ..types.queues import count_unfinished
 from . import other_code
 from .idle import IdleCheck, explain_on_timeout
 from .job import BaseJob
-from .outcomes import JobOutcome, complete_outcomes
+from .outcomes import JobOutcome, complete_outcomes, explain_outcomes
 
 WAIT_MS = 1_000  # how long to wait for outcomes before checking for jobs that finished without a stored outcome
 OUTCOMES_MAX = 5_000  # the maximum number of outcomes in one reply
@@ -310,6 +310,7 @@ def find_ended_without_outcome(queue: str, waiting: Iterable[int]) -> Steps[list
         check_exists(queue, info)
         if info.status == JobStatus.EXPIRED or info.reason == ACKED:
             outcomes.append(JobOutcome(queue, info.offset, info.status, None, info.reason))
+    yield from explain_outcomes(outcomes)
     return outcomes
 
 

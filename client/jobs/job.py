@@ -235,7 +235,7 @@ class BaseJob(Handle):
 class Job[T = Any](TiedMethods, BaseJob):
     """A thread-safe handle for one job. `Client.submit`, `Task.enqueue` and `Client.job` return one.
 
-    The broker keeps a job's result for the queue's `result_ttl`, which is one day by default. If the queue is
+    The broker keeps a job's result until the queue's `keep_results` or `result_ttl` drops it. If the queue is
     deleted, the methods raise `NotFound`, even if a new queue has the same name.
 
     Attributes:

@@ -23,6 +23,7 @@ from ..types.job_ids import Span
 from ..types.job_search import JobRow
 from .array_reading import ArrayReading, InOrder, fetch_ranges
 from .decoders import Decoders, fetch_rows
+from .dropped_results import explain_dropped
 from .keeping import describe_missing_results
 from .outcomes import NOT_KEPT, JobOutcome
 from .parameter_gaps import ParameterGaps
@@ -62,6 +63,7 @@ class JobTable:
         )
         self._remaining = self._total = sum(count for _, count in spans)
         self._missing: Counter[str] = Counter()  # the number of rows so far without a result, by status
+        self._why_gone: str | None = None  # why the broker has no outcome of some finished jobs
         self._incomplete_count = 0  # the number of rows so far that lack some or all of their arguments
         self._gaps = ParameterGaps()  # collects the notes about parameters that have no column
         self._ended: set[int] = set()  # the offsets of the jobs that have a stored outcome
@@ -88,7 +90,7 @@ class JobTable:
     @property
     def warnings(self) -> list[str]:
         """Warnings about the results and arguments that the rows so far lack."""
-        messages = [describe_missing_results(self._connection, self._queue, self._missing, self._total)]
+        messages = [describe_missing_results(self._connection, self._queue, self._missing, self._total, self._why_gone)]
         if self.output_error is not None:
             messages.append(str(self.output_error))
         if self._incomplete_count:
@@ -149,6 +151,8 @@ class JobTable:
         """Find out which jobs have a stored outcome, and return a reader of these outcomes."""
         ranges = yield from fetch_ranges(self._queue, self._spans)
         stored_spans = [(first, count) for first, count, _, is_kept in ranges if is_kept]
+        if any(status == JobStatus.EXPIRED and not is_kept for _, _, status, is_kept in ranges):
+            self._why_gone = yield from explain_dropped(self._queue)
         self._ended = {offset for first, count in stored_spans for offset in range(first, first + count)}
 
         offsets = (offset for first, count in stored_spans for offset in range(first, first + count))

@@ -45,8 +45,13 @@ def stop_after(queue: str, spans: Iterable[Span], max_dead: int) -> Steps[None]:
         ]
 
 
-def describe_missing_results(connection: BaseConnection, queue: str, missing: Mapping[str, int], total: int) -> str:
-    """Return a warning about the jobs without a result, given their number by status, or "" if there are none."""
+def describe_missing_results(
+    connection: BaseConnection, queue: str, missing: Mapping[str, int], total: int, why_gone: str | None = None
+) -> str:
+    """Return a warning about the jobs without a result, given their number by status, or "" if there are none.
+
+    `why_gone` says why the broker no longer has the outcomes of some of these jobs.
+    """
     if not (missing_count := sum(missing.values())):
         return ""
     # A job that is done but has no result was acked by a plain consumer.
@@ -58,9 +63,7 @@ def describe_missing_results(connection: BaseConnection, queue: str, missing: Ma
     # Add advice, if there is any. A study is a directory in which an executor keeps its calls and their results.
     if study := _find_study(connection, queue):
         return f"{text}. For one row for each call of the latest run: penstock study results {shlex.quote(study)}"
-    return (
-        f"{text}. To keep future results longer: {suggest_longer_ttl(queue)}" if JobStatus.EXPIRED in missing else text
-    )
+    return text if why_gone is None else f"{text}. An outcome is no longer kept: {why_gone}"
 
 
 def _find_study(connection: BaseConnection, queue: str) -> str | None:

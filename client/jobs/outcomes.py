@@ -18,7 +18,7 @@ from ..types.job_ids import parse_id
 from . import other_code
 from .first_errors import FirstError, fetch_details, find_failed_parent, find_first_error
 
-NOT_KEPT = "it was purged or forgotten, or it ended longer ago than the result_ttl of its queue"
+NOT_KEPT = "it was forgotten or purged, or its queue has dropped it by the options result_ttl and keep_results"
 LONG_POLL_MS = 20_000  # the longest that one request waits at the broker; after that the client repeats it
 # Looking up a member of an enumeration is too slow to do for every job.
 _DONE = JobStatus.DONE.value
@@ -39,7 +39,7 @@ class JobOutcome:
         data: The encoded result or error. Use `value` and `error` to decode it.
     """
 
-    __slots__ = ("_first", "_other_code", "_unpack", "data", "offset", "queue", "reason", "status")
+    __slots__ = ("_first", "_other_code", "_unpack", "_why_gone", "data", "offset", "queue", "reason", "status")
 
     def __init__(self, queue: str, offset: int, status: str, data: bytes | None, reason: str | None) -> None:
         self.queue = queue
@@ -51,6 +51,7 @@ class JobOutcome:
         self._first: tuple[FirstError, bool] | None = None
         self._other_code: tuple[str, dict[str, str]] | None = None  # set by `other_code.mark`
         self._unpack: Unpacker | None = None  # decodes a typed result; set if the job was submitted through a task
+        self._why_gone = NOT_KEPT  # why the broker has no outcome, if the status says so
 
     @classmethod
     def from_answer(cls, queue: str, offset: int, request: Request) -> JobOutcome:
@@ -84,6 +85,11 @@ class JobOutcome:
         """Whether this is the result of a command that printed more than a result holds."""
         return self.status == _DONE and (self.data or b"").startswith(SHORTENED_PREFIX)
 
+    @property
+    def _is_gone(self) -> bool:
+        """Whether the job has finished, and the broker no longer knows how."""
+        return self.status == JobStatus.EXPIRED and not self.reason
+
     def _warn_of_other_code(self) -> None:
         if self._other_code:
             other_code.warn(self.id, *self._other_code)
@@ -116,7 +122,7 @@ class JobOutcome:
             case JobStatus.EXPIRED if self.reason:
                 return JobCancelled(f"job {self.id} expired", self.reason)
             case _:
-                return NotFound(f"job {self.id} has ended, and its outcome is no longer kept", NOT_KEPT)
+                return NotFound(f"job {self.id} has ended, and its outcome is no longer kept", self._why_gone)
 
     def _make_pipeline_error(self, first: FirstError, takes_results: bool) -> JobFailed | JobCancelled:
         """Return the error of a job that was cancelled because of the `first` error in its pipeline.
@@ -152,7 +158,26 @@ class JobOutcome:
         return f"<JobOutcome {self.id} {self.status}>"
 
 
-def explain_cancelled(outcomes: Iterable[JobOutcome], shared_cache: dict[str, FirstError] | None = None) -> Steps[None]:
+def explain_outcomes(outcomes: Iterable[JobOutcome], shared_cache: dict[str, FirstError] | None = None) -> Steps[None]:
+    """Find out why jobs were cancelled, and why their outcomes are gone. See `_explain_cancelled` for the cache."""
+    unsuccessful = [outcome for outcome in outcomes if outcome.status != _DONE]
+    if unsuccessful:
+        yield from _explain_cancelled(unsuccessful, shared_cache)
+        yield from _explain_gone(unsuccessful)
+
+
+def _explain_gone(outcomes: Iterable[JobOutcome]) -> Steps[None]:
+    reasons: dict[str, str] = {}  # by queue
+    for outcome in outcomes:
+        if outcome._is_gone:
+            if outcome.queue not in reasons:
+                from .dropped_results import explain_dropped  # imported here because few programs need it
+
+                reasons[outcome.queue] = (yield from explain_dropped(outcome.queue)) or NOT_KEPT
+            outcome._why_gone = reasons[outcome.queue]
+
+
+def _explain_cancelled(outcomes: Iterable[JobOutcome], shared_cache: dict[str, FirstError] | None) -> Steps[None]:
     """Find the first error of each job that a parent's failure has cancelled, and store it in the job's outcome.
 
     The first error is the error of the job with which the pipeline began to fail. `shared_cache` keeps the first errors
@@ -183,9 +208,9 @@ def explain_cancelled(outcomes: Iterable[JobOutcome], shared_cache: dict[str, Fi
 
 
 def complete_outcomes(outcomes: Collection[JobOutcome]) -> Steps[None]:
-    """Add what a reader of these outcomes needs: their large results, and the causes of their cancellations."""
+    """Add what a reader of these outcomes needs: their large results, and why the others have none."""
     yield from fetch_large(outcomes)
-    yield from explain_cancelled(outcomes)
+    yield from explain_outcomes(outcomes)
 
 
 def fetch_large(outcomes: Iterable[JobOutcome]) -> Steps[None]:

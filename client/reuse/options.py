@@ -9,7 +9,7 @@ from ...protocol.limits import DELAY_MAX_MS
 from ...protocol.queue_options import Options
 
 ANY_AGE_MS: Final = DELAY_MAX_MS  # `reuse=True` takes any result that the queue still has.
-_DEFAULT_MS: Final = Options().result_ttl_ms
+_DEFAULTS: Final = Options()
 
 
 class _NoReuse(int):
@@ -42,4 +42,7 @@ def check_version(version: object, has_reuse: bool) -> None:
 def retention_options(ages_ms: Sequence[int | None]) -> dict[str, Any]:
     """Return the options with which a new queue keeps results and fingerprints for as long as they may be reused."""
     retention_ms = max((age_ms for age_ms in ages_ms if age_ms is not None and age_ms < ANY_AGE_MS), default=0)
-    return {"result_ttl": retention_ms / 1000, "unique": retention_ms / 1000} if retention_ms > _DEFAULT_MS else {}
+    if retention_ms <= _DEFAULTS.result_ttl_ms:
+        return {}
+    # On its own, `result_ttl` would delete the results at that age.
+    return {"result_ttl": retention_ms / 1000, "keep_results": _DEFAULTS.keep_results, "unique": retention_ms / 1000}

@@ -41,6 +41,7 @@ class ChangeableQueueOptions(CommonOptions, total=False):
     rate: str | None
     max_leased: int | None
     result_ttl: Duration
+    keep_results: Size | None
     unique: Duration
     max_kept_arguments: int | str
     result_queue: str | None
@@ -73,9 +74,13 @@ class QueueOptions(ChangeableQueueOptions, total=False):
         overflow: What happens at those two limits. `"reject"` (the default) refuses the whole batch with `QueueFull`.
             `"drop_oldest"` expires the messages that have waited longest.
         max_message: The maximum size of one message body.
-        result_ttl: How long the outcomes of jobs are kept. The default is 1 day. A dead job is kept as long as its dead
-            letter, and a result as long as an unfinished job depends on it. For the jobs of an array, the time counts
-            from the end of its last job.
+        result_ttl: How long the outcomes of jobs are kept at least. The default is 1 day. If you set it without
+            `keep_results`, they are deleted at that age. A dead job is kept as long as its dead letter, and a result as
+            long as an unfinished job depends on it. For the jobs of an array, the time counts from the end of its last
+            job.
+        keep_results: The size up to which the queue keeps its newest outcomes beyond `result_ttl`, or `None` to keep
+            none. The default is 1 GiB, and `None` if you set `result_ttl`. A job counts as 1 KiB at least. Arrays are
+            dropped whole. If the broker's disk runs short, the queue keeps less.
         unique: How long a deduplication id stays taken after publishing. The default is 1 day. An id is always taken
             while its message is unfinished.
         max_kept_arguments: The largest arguments that a job keeps after it is done or cancelled, up to 16 MiB. The
@@ -294,6 +299,7 @@ class QueueInfo(Info):
     rate = _OptionAttribute[tuple[int, int] | None]()
     max_leased = _OptionAttribute[int | None]()
     result_ttl_ms = _OptionAttribute[int]()
+    keep_results = _OptionAttribute[int | None]()
     unique_ms = _OptionAttribute[int]()
     max_kept_arguments = _OptionAttribute[int]()
     result_queue = _OptionAttribute[str | None]()

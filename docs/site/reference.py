@@ -32,7 +32,7 @@ SENTENCES: Final = {
     },
     "Jobs": {"due": 1, "tenant": 1, "after": 1, "if_exists": 5, "create": 1},
     "Job arrays": {"needs": 1},
-    "Queues": {"retry_backoff": 1, "rate": 1, "result_ttl": 2, "unique": 2, "fair_by": 1},
+    "Queues": {"retry_backoff": 1, "rate": 1, "result_ttl": 3, "keep_results": 2, "unique": 2, "fair_by": 1},
     "Tables": {"max_rows": 1, "max_bytes": 1},
     "Producers": {"linger": 2},
     "Consumers": {"queue": 1, "start": 1, "tasks": 1, "prefetch": 2},

@@ -34,7 +34,7 @@ from ...client.jobs.first_errors import FirstError
 from ...client.jobs.functions import VERSIONED_CALL
 from ...client.jobs.idle import WARN_AFTER_S, describe_problem, find_first_untaken
 from ...client.jobs.keeping import keep_together
-from ...client.jobs.outcomes import JobOutcome, Unpacker, explain_cancelled
+from ...client.jobs.outcomes import JobOutcome, Unpacker, explain_outcomes
 from ...client.jobs.spec import PackedJob
 from ...client.large.stubs import stub_threshold, with_stubs
 from ...client.messages.receipt import Receipt
@@ -565,7 +565,7 @@ class FutureReader:
     def _explain_cancellations(self, outcomes: Sequence[JobOutcome]) -> None:
         try:
             if outcomes:
-                self._run(explain_cancelled(outcomes, self._first_errors))
+                self._run(explain_outcomes(outcomes, self._first_errors))
         except PenstockError as error:  # do not raise, or the outcomes just read would be lost
             log.warning("the errors of earlier stages cannot be read: %s", error)
 

@@ -40,7 +40,7 @@ SHAPES = {
         "session": 8,
         "extent": "first count entry_index start total size stamp_ms plain extra_headers properties keys",
         "outcome": "first count entry_index start is_per_job status reason attempt failures stamp_ms dead_offset "
-        "submitted_ms leased_ms owner message runs",
+        "submitted_ms leased_ms owner message runs size",
         "job_record": "first end failures error progress lines dropped again start saved interruptions runs",
         "waiting_batch": "end unfinished on_failure due_ms",
         "awaited": "unfinished times",
@@ -64,7 +64,7 @@ SHAPES = {
 # In format 11, the row of a new queue ends with its incarnation.
 SHAPES[11] = SHAPES[10] | {"queue": 25, "with_users": SHAPES[10]["with_users"] | {"queue": 25}}
 SHAPES[12] = SHAPES[11]  # Format 12 only has more commands.
-SHAPES[13] = SHAPES[12]
+SHAPES[13] = SHAPES[12]  # In format 13, outcomes have a size, and the row of a queue with outcomes has their sum.
 
 
 def shape() -> dict[str, Any]:

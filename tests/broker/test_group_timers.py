@@ -66,7 +66,7 @@ def test_ever_earlier_due_times_leave_no_timers_behind(monkeypatch: pytest.Monke
     world = World()
     ana = Client(world, "ana")
     world.node.housekeeping = housekeeping.Housekeeping(
-        world.node.context.state, world.node.housekeeping.schedule_runner, world.now_ms
+        world.node.context.state, world.node.housekeeping.schedule_runner, world.now_ms, lambda: False
     )
     ana.do("create", kind="queue", name="q", options={})
     for ahead_ms in range(1_000_000, 0, -1_000):
@@ -85,7 +85,7 @@ def test_a_distant_message_has_one_timer_however_many_fall_due_before_it(monkeyp
     world = World()
     ana = Client(world, "ana")
     world.node.housekeeping = housekeeping.Housekeeping(
-        world.node.context.state, world.node.housekeeping.schedule_runner, world.now_ms
+        world.node.context.state, world.node.housekeeping.schedule_runner, world.now_ms, lambda: False
     )
     ana.do("create", kind="queue", name="q", options={})
     ana.do("append", wire.pack_payload([b"far"]), queue="q", count=1, delay_ms=10_000_000)

@@ -5,7 +5,7 @@ from random import Random
 import pytest
 from kit.world import Client, World
 
-from penstock.broker.node.housekeeping import REVIEW_MS, SCAN_MS, RetentionScan
+from penstock.broker.node.retention import REVIEW_MS, SCAN_MS, RetentionScan
 from penstock.broker.node.turn_context import Limits
 from penstock.broker.queues import job_arrays
 from penstock.protocol import wire
@@ -203,7 +203,7 @@ def test_jobs_are_not_added_to_the_array_of_another_user():
 
 
 def test_a_review_continues_behind_the_last_outcome_that_it_has_checked(world, ana, monkeypatch):
-    monkeypatch.setattr("penstock.broker.node.housekeeping.STEPS_MAX", 2)
+    monkeypatch.setattr("penstock.broker.node.retention.STEPS_MAX", 2)
     submit(ana, 6, array=True)
     for _ in range(5):
         work(ana)

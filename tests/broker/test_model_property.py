@@ -830,6 +830,7 @@ ELSEWHERE = {
     "Secure", "SetUser", "RemoveUser", "SetRole", "RemoveRole", "AddKey", "RemoveKey", "AllowPasswords",
     "AddRecord", "SaveValue", "Restore", "RestoreAnswers", "RestorePool", "Replace", "DeclareTasks", "Rerun",
     "NotePool", "LosePool", "SetWatch", "Reclaim", "KeepArray", "ForgetArrays", "StartJobs", "DrainPools",
+    "DropResults",  # The simulation and test_older_results.py cover this command.
     "EndOrphans",  # tests/upgrade covers this command.
     "PutValue", "ReleaseValues", "FreeValue",  # The simulation and tests/executor/values cover these.
 }  # fmt: skip

@@ -3,7 +3,7 @@
 import pytest
 from kit.world import Client, World
 
-from penstock.broker.node.housekeeping import REVIEW_MS
+from penstock.broker.node.retention import REVIEW_MS
 from penstock.broker.node.turn_context import Limits
 from penstock.protocol import wire
 

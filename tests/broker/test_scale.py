@@ -9,7 +9,7 @@ import pytest
 from kit.world import Client, World
 
 from penstock.broker.node.checkpoint import Checkpoint
-from penstock.broker.node.housekeeping import SCANNED_MAX, RetentionScan
+from penstock.broker.node.retention import SCANNED_MAX, RetentionScan
 from penstock.broker.node.turn_context import Limits
 from penstock.broker.queues.queue_row import row_of
 from penstock.protocol import wire

@@ -44,7 +44,7 @@ WAYS = {
 @pytest.mark.parametrize("way", WAYS)
 def test_every_way_of_submitting_survives_a_failover(way):
     with Broker(nodes=3) as broker, broker.connect() as client:
-        client.create_queue("study")
+        client.create_queue("study", result_ttl="1d")
         WAYS[way](client)
         client.submit("study", "alone")
         client.job_array("study/0-1,3").cancel()
@@ -60,7 +60,7 @@ def test_an_array_of_several_requests_with_gaps(monkeypatch):
     monkeypatch.setattr(submit, "SUBMIT_MAX", 2)
     monkeypatch.setattr(keeping, "ARRAY_RANGES_MAX", 1)
     with Broker() as broker, broker.connect() as client:
-        client.submit("study", 0, id="a", create=True), client.submit("study", "alone")
+        client.submit("study", 0, id="a", create={"result_ttl": "1d"}), client.submit("study", "alone")
         client.submit_many("study", range(4), ids=[*"abcd"], if_exists="return")
         client.job_array("study/0-3").cancel()
         broker.advance("2d")
@@ -71,6 +71,7 @@ def test_an_array_of_several_requests_with_gaps(monkeypatch):
 def test_the_map_of_an_executor_is_an_array_and_single_calls_are_not():
     with Broker() as broker, broker.connect() as client, penstock.Executor(client, bundle=False) as executor:
         try:
+            client.create_queue("functions", exist_ok=True), client.configure("functions", result_ttl="1d")
             executor.map(abs, range(3))
             futures = [executor.submit(abs, x) for x in range(3)]
             assert futures[-1].job_id == "functions/5"
@@ -97,7 +98,10 @@ def test_commands_and_readers_tell_the_user(shell, name, caplog):
             for _, message in zip(range(2), consumer, strict=False):
                 message.complete(7)
         client.job(f"{name}/1").forget()
-        warning = f"2 of 3 jobs have no result: 1 expired, 1 cancelled. To keep future results longer: {longer}"
+        warning = (
+            "2 of 3 jobs have no result: 1 expired, 1 cancelled. An outcome is no longer kept: it was forgotten or "
+            f"purged, or is older than the queue's result_ttl of 2h. To keep future results longer: {longer}"
+        )
         for ids, expected in (("0", []), ("0-2", [warning] * 3)):
             jobs = client.job_array(f"{name}/{ids}")
             jobs.outcomes(), [*jobs.iter_outcomes()], jobs.to_pandas()
@@ -113,7 +117,7 @@ def test_arrays_survive_an_export(shell):
         return json.loads(lines.splitlines()[1])["arrays"]
 
     with PrivateDaemon() as source, penstock.connect(source.endpoint) as client:
-        client.submit_many("study", range(2), create=True).cancel()
+        client.submit_many("study", range(2), create={"result_ttl": "1d"}).cancel()
         client.submit_many("study", range(2))[0].cancel()
         exported = shell.ok("export", str(source.data))
     assert [(it["jobs"], it["ended_ms"] > 0) for it in arrays(exported)] == [([[0, 2]], True), ([[2, 2]], False)]
@@ -145,3 +149,65 @@ def test_users_keep_only_results_that_they_may_read():
             for first, args in ((1, {}), (2, {"ended_ms": 0})):
                 with pytest.raises(penstock.PermissionDenied):
                     keep(ana, first, **args)
+
+
+def finish(client, queue, result=1):
+    with client.consumer(queue, prefetch=0) as consumer:
+        for message in consumer.receive_many(100, timeout=0):
+            message.complete(result)
+
+
+def test_each_reader_of_a_dropped_result_learns_why_and_what_keeps_more(caplog):
+    with Broker() as broker, broker.connect() as client:
+        client.create_queue("q", keep_results="2KiB")
+        for _ in range(2):
+            client.submit_many("q", range(2)), finish(client, "q"), broker.advance("10d")
+        assert client.job_array("q/2-3").results() == [1, 1]
+
+        why = (
+            "because it keeps only 2 KiB of older results. To keep more: penstock queue configure q --keep-results 1GiB"
+        )
+        for read in (client.job("q/0").result, client.job_array("q/0-3").results):
+            with pytest.raises(penstock.NotFound, match=why):
+                read()
+        with pytest.raises(penstock.NotFound, match=why):
+            next(client.as_completed([client.job("q/1")])).result()
+        client.job_array("q/0-3").outcomes()
+        assert why in caplog.text
+
+
+@pytest.mark.slow
+def test_large_values_count_among_the_results():
+    with Broker() as broker, broker.connect() as client:
+        client.create_queue("q", keep_results="50MiB")
+        for _ in range(3):
+            client.submit("q", 0), finish(client, "q", bytes(20 << 20)), broker.advance("2d")
+        assert client.job_array("q/0-2").ranges() == [(0, 1, "expired"), (1, 2, "done")]
+
+
+def test_the_age_for_reuse_does_not_delete_results():
+    @penstock.task(queue="reusing", reuse="2d", version="1")
+    def double(x):
+        return 2 * x
+
+    with Broker() as broker, broker.connect() as client:
+        double.submit(client, 1)
+        info = client.describe("reusing")
+        assert (info.result_ttl_ms, info.keep_results) == (2 * 86_400_000, 1 << 30)
+
+
+@pytest.mark.slow
+def test_an_export_keeps_which_rule_each_queue_has(shell):
+    rules = {
+        "a": {},
+        "b": {"result_ttl": "1d"},
+        "c": {"result_ttl": "7d"},
+        "d": {"result_ttl": "7d", "keep_results": "1GiB"},
+    }
+    with PrivateDaemon() as source, PrivateDaemon() as target:
+        with penstock.connect(source.endpoint) as client:
+            for name, options in rules.items():
+                client.create_queue(name, **options)
+        shell.ok("import", "--endpoint", target.endpoint, stdin=shell.ok("export", str(source.data)))
+        with penstock.connect(target.endpoint) as client:
+            assert [client.describe(name).keep_results for name in rules] == [1 << 30, None, None, 1 << 30]

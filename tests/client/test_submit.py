@@ -408,5 +408,5 @@ def test_a_program_waits_for_the_first_pool_that_runs_programs(broker: Broker) -
 def test_a_purged_job_is_not_said_to_be_old(timed: penstock.Client) -> None:
     job = timed.submit("q", 1)
     timed.purge("q")
-    with pytest.raises(penstock.NotFound, match="it was purged or forgotten, or"):
+    with pytest.raises(penstock.NotFound, match="it was forgotten or purged, or"):
         job.result(timeout=LIMIT_S)

@@ -124,6 +124,7 @@ EXAMPLES: dict[type[Any], st.SearchStrategy[Any]] = {
     cmd.SetWatch: st.builds(cmd.SetWatch, text, st.booleans()),
     cmd.StartJobs: st.builds(cmd.StartJobs, numbers, runs),
     cmd.KeepArray: st.builds(cmd.KeepArray, text, ranges, numbers, st.none() | numbers, numbers),
+    cmd.DropResults: st.builds(cmd.DropResults, numbers, numbers, text),
     cmd.ForgetArrays: st.builds(cmd.ForgetArrays, numbers, st.lists(numbers, max_size=3).map(tuple)),
     cmd.PutValue: st.builds(
         cmd.PutValue, text, numbers, numbers, numbers, text, st.booleans(), st.none() | st.just((1, 2, 3))

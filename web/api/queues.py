@@ -53,8 +53,9 @@ def _build_routes(kind: str) -> Api:
         try:
             await getattr(client, f"create_{kind}")(name, **for_client(options))
         except AlreadyExists:
-            await describe_as(client, name, kind)  # This raises NotFound if the name belongs to another kind.
-            unset = [option.user_name for option in get_changeable_options(kind).values() if option.name not in options]
+            info = await describe_as(client, name, kind)  # This raises NotFound if the name belongs to another kind.
+            omitted = info.options.keys() - options.keys()
+            unset = [option.user_name for option in get_changeable_options(kind).values() if option.name in omitted]
             return await client.configure(name, unset=unset, **for_client(options))
         return Answer(await describe_as(client, name, kind), 201)
 

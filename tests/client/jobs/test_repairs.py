@@ -152,6 +152,7 @@ def test_a_repair_is_refused_if_a_purge_has_cancelled_one_of_its_jobs(lab, statu
 
 
 def test_a_parent_that_has_expired_since_its_success_only_causes_a_warning(lab, caplog):
+    lab.client.configure("first", result_ttl="1d")
     setup = lab.client.submit("first", 0)
     lab.end("first")
     lab.broker.advance("3d")

@@ -13,6 +13,7 @@ if TYPE_CHECKING:
     from ..world import World
 
 SWEEP, TTL_MS = "sweep", 500
+KEPT_BYTES = 5 << 10  # The newest five results stay beyond their TTL.
 
 
 class Scientist(Sender):
@@ -63,7 +64,16 @@ def judge(ledger: Ledger) -> Iterator[str]:
 
 ARRAYS = Feature(
     "arrays",
-    (queue(SWEEP, max_failures=None, retry_delay_ms=20, retry_delay_max_ms=200, result_ttl_ms=TTL_MS),),
+    (
+        queue(
+            SWEEP,
+            max_failures=None,
+            retry_delay_ms=20,
+            retry_delay_max_ms=200,
+            result_ttl_ms=TTL_MS,
+            keep_results=KEPT_BYTES,
+        ),
+    ),
     (Scientist, Scientist, Computer, Computer),
     judge,
 )
