@@ -13,15 +13,18 @@ from zlib import crc32
 import msgpack
 
 from ...common.errors import InvalidArgument, shown
-from ...peers.commands import CODES
+from ...peers.commands import CODES, AppendMessages
 from ...peers.entry import Entry
 from ...protocol.queue_options import Options
+from ...protocol.version import KEEPING_PROTOCOL
 from ..earlier_rows import Fields, full_answer
 from ..tables.table import ONCE, Row, Table
 from .sessions import Answer, Body
 from .state import State
+from .traced_content import compute_content_checksum, may_be_traced
 
 ANSWER_TTL_MS: Final = 86_400_000
+CONTENT: Final = "content_checksum"  # A stored reply has this key if its messages had trace headers.
 
 
 def find_repeated_answer(state: State, entry: Entry) -> Answer | None:
@@ -41,6 +44,12 @@ def find_repeated_answer(state: State, entry: Entry) -> Answer | None:
     code, body, checksum = stored
     if code != CODES[type(entry.command)]:
         raise InvalidArgument(f"the id {entry.once!r} was used for another request", "give each request its own id")
+    content_checksum = body.pop(CONTENT, None)
+    if content_checksum is not None and isinstance(entry.command, AppendMessages):
+        has_changed = content_checksum != compute_content_checksum(entry.command, entry.payload)
+        changes = {"differs": True, "content_differs": True} if has_changed else {}
+        return Answer("ok", body | {"repeated": True} | changes)
+
     # A reply that an older release stored has no checksum.
     differs = {"differs": True} if checksum not in (None, _checksum(entry)) else {}
     return Answer("ok", body | {"repeated": True} | differs)
@@ -53,7 +62,7 @@ def _checksum(entry: Entry) -> int:
 def find_answer_body(state: State, user: int, once: str, now_ms: int = 0) -> Body | None:
     """Return the body of the stored reply to a user's request with the idempotency key `once`, or None."""
     stored = _read_stored(state, user, once, now_ms)
-    return None if stored is None else stored[1]
+    return None if stored is None else {key: value for key, value in stored[1].items() if key != CONTENT}
 
 
 def find_first_ms(state: State, user: int, once: str) -> int:
@@ -97,7 +106,14 @@ def _ensure_table(state: State) -> Table:
 def keep_answer(state: State, entry: Entry, body: Body) -> None:
     """Store the reply to an idempotent request that has just been executed, so that a repeat gets the same reply."""
     table = _ensure_table(state)
-    value = msgpack.packb((CODES[type(entry.command)], body, _checksum(entry)))
+    command = entry.command
+    if (
+        state.protocol >= KEEPING_PROTOCOL
+        and isinstance(command, AppendMessages)
+        and may_be_traced(command, entry.payload)
+    ):
+        body = body | {CONTENT: compute_content_checksum(command, entry.payload)}
+    value = msgpack.packb((CODES[type(command)], body, _checksum(entry)))
     row = Row(value, entry.index, entry.index, entry.stamp_ms + ANSWER_TTL_MS)
     key = f"{state.user_in(entry.session)}/{entry.once}"
     state.replace_row(table, key, table.get_stored(key), row)

@@ -158,6 +158,11 @@ class Batch:
             return args
         return {**args, clock: self.times[0] if len(set(self.times)) == 1 else self.times}
 
+    def differs_from_first(self, reply: Mapping[str, Any]) -> bool:
+        """Return whether the broker's reply says that the key `once` was used for other messages or options."""
+        # Trace ids never repeat, so with tracing only a comparison without them counts.
+        return ("differs" if self.span is None else "content_differs") in reply
+
     @property
     def ids(self) -> Sequence[str]:
         return () if self.shape is None else self.shape.args.get("ids", ())

@@ -620,8 +620,7 @@ class BaseProducer[R: BaseReceipt](metaclass=HidingGuesses):
 
         `body` is the broker's reply. If there is an `error`, `refused_count` messages were not stored.
         """
-        # With tracing, a repeated message always differs in its trace ids.
-        if "differs" in body and batch.must_match and batch.span is None:
+        if batch.must_match and batch.differs_from_first(body):
             error = _make_key_error(batch.properties()["once"], self.queue)
             refused_count = 1
             body = NOT_STORED
@@ -722,8 +721,9 @@ class Producer(SyncMethods, BaseProducer[Receipt], Closing):
             **options: The `SendOptions`, such as `priority`, `delay` or `ttl`, and the idempotency key `once`. If the
                 same user has sent a message with that key within 24 hours, nothing is sent, and the receipt has the
                 first offset. If that message had other content or options, the receipt and `flush` raise
-                `InvalidArgument`, but an ack still stands. That check is left out with tracing, and while the process
-                handles a message that has been delivered before.
+                `InvalidArgument`, but an ack still stands. That check is left out while the process handles a message
+                that has been delivered before. With tracing, it needs a broker of 0.11.0, and a first message that was
+                traced too.
 
         Returns:
             A receipt, which gives the message's offset or raises the broker's refusal. If you do not check the receipt,

@@ -60,6 +60,31 @@ def together(jobs: list[dict[str, Any]]) -> list[int]:
 # -- messages ----------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.parametrize("method", ["send", "send_all"])
+def test_once_compares_everything_but_the_trace(
+    traced: penstock.Client, broker: Broker, monkeypatch: pytest.MonkeyPatch, method: str
+) -> None:
+    def send(client: penstock.Client, body: bytes = b"x", **options: Any) -> None:
+        with client.producer("q") as producer:
+            getattr(producer, method)(body if method == "send" else [body], once="key", **options)
+
+    send(traced)
+    monkeypatch.setenv(trace_choice.VARIABLE, "0")
+    for client in traced, broker.connect():
+        send(client)
+        for change in {"body": b"y"}, {"headers": {"a": {"b": 1}}}, {"priority": 1}:
+            with pytest.raises(InvalidArgument, match="other"):
+                send(client, **change)
+    assert traced.describe("q").ready == 1
+
+
+def test_traced_jobs_are_repeated_only_with_the_same_arguments(traced: penstock.Client) -> None:
+    first = traced.submit_many("q", [1, 2], once="key")
+    assert traced.submit_many("q", [1, 2], once="key").id == first.id
+    with pytest.raises(InvalidArgument, match="other"):
+        traced.submit_many("q", [1, 3], once="key")
+
+
 def test_a_message_continues_the_trace_of_its_sender(traced: penstock.Client) -> None:
     with traced.producer("q") as producer, traced.consumer("q") as consumer:
         with tracer.start_as_current_span("caller"):
