@@ -14,6 +14,7 @@ from ..queues.job_records import with_saved
 from ..queues.message_ranges import SavedValues, Span
 from ..queues.queue import Queue
 from ..queues.submitters import user_of
+from ..state.headers import name_first_incarnation
 from ..state.state import State
 
 
@@ -50,7 +51,9 @@ def take_over_saved_values(
             if properties[SAVED_VALUES] == CONTINUE:  # The batch has only one job.
                 # The new job will get the offset `queue.next`.
                 queue.job_records.change(queue.next, queue.next + 1, with_saved(saved))
-                return {FIRST_JOB: f"{queue.name}/{saved.first}"}
+                headers = {FIRST_JOB: f"{queue.name}/{saved.first}"}
+                name_first_incarnation(headers, queue.incarnation, state.protocol)
+                return headers
             state.delete_values(queue, saved)
     return None
 

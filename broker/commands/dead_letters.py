@@ -10,7 +10,7 @@ attempt and failure counts. A queue has a single consumer group, `groups[""]`.
 from typing import Any
 
 from ...protocol.access import DEAD_SUFFIX
-from ...protocol.headers import ATTEMPT, ERROR, FAILURES, ORIGIN_GROUP, ORIGIN_OFFSET, ORIGIN_QUEUE, REASON
+from ...protocol.headers import ATTEMPT, ERROR, FAILURES, FIRST_JOB, ORIGIN_GROUP, ORIGIN_OFFSET, ORIGIN_QUEUE, REASON
 from ...protocol.job_status import JobStatus
 from ...protocol.limits import REASON_KEPT_MAX
 from ...protocol.queue_options import QUEUE, Options
@@ -19,7 +19,7 @@ from ..queues.consumer_group import Group
 from ..queues.kind_index import UNKNOWN
 from ..queues.message_ranges import Extent, Span, select_lasting_properties
 from ..queues.queue import Queue
-from ..state.headers import lasting_headers
+from ..state.headers import lasting_headers, name_first_incarnation
 from ..state.queue_info import dead_letter_name
 from ..state.state import State
 from .endings import FailureReason, record_outcome
@@ -42,6 +42,8 @@ def move_to_dead_letters(state: State, queue: Queue, group: Group, spans: list[S
                 headers[ERROR] = reason.text[:REASON_KEPT_MAX]
             if queue.kind != QUEUE:  # A topic's message is dead only for one group. Other groups still receive it.
                 headers |= {ORIGIN_GROUP: group.name, ATTEMPT: span.attempt}
+            elif FIRST_JOB not in headers:  # The letter may outlive its queue, and its retry must keep the job's key.
+                name_first_incarnation(headers, queue.incarnation, state.protocol)
             append_shared(state, dead_queue, queue, extent, start, stop, headers)
 
         # Finish the original messages.

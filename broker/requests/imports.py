@@ -9,7 +9,7 @@ from msgpack import packb, unpackb
 from ...common.errors import InvalidArgument, TooLarge, shown
 from ...peers import commands as cmd
 from ...protocol.bundles import DECLARED_CODE
-from ...protocol.headers import ARGUMENTS, OPTIONS, SOME_ARGUMENTS
+from ...protocol.headers import ARGUMENTS, FIRST_INCARNATION, OPTIONS, SOME_ARGUMENTS
 from ...protocol.incarnations import INCARNATION, INCARNATIONS
 from ...protocol.job_status import JobStatus
 from ...protocol.kinds import Integer, Text
@@ -17,6 +17,7 @@ from ...protocol.limits import DIGESTS_MAX, PARENTS_MAX
 from ...protocol.message_options import TASK_PROPERTIES
 from ...protocol.operations import INCARNATIONS_KIND, OPERATIONS
 from ...protocol.reuse import SAVED_VALUES
+from ...protocol.version import KEEPING_PROTOCOL, PROTOCOLS
 from ...protocol.wire import Headers, pack_payload
 from ..commands.publish import STORED_PROPERTIES
 from ..state.job_status import job_queue
@@ -126,6 +127,8 @@ def _build_stored_messages(
         count = row[1]
         added_headers, properties = row[-2:]
         check_added_headers(added_headers)
+        if FIRST_INCARNATION in added_headers:
+            _check_upgraded(state)
         if relative_times := {"ttl_ms", "delay_ms"} & properties.keys():
             raise InvalidArgument(
                 f"{min(relative_times)} is given for a stored message", "use absolute times: expires_ms, due_ms"
@@ -213,6 +216,16 @@ def _check_result_header(queue: str, header: dict[str, Any] | None) -> list[dict
                 _check_kept_properties(queue, unpackb(packb(properties), use_list=False, strict_map_key=False))
             return [result_header, job_header]
     raise InvalidArgument("a result has an invalid copy of its job", "repeat the export")
+
+
+def _check_upgraded(state: State) -> None:
+    """Raise InvalidArgument unless all nodes can store what only the exports of protocol 8 contain."""
+    if state.protocol < KEEPING_PROTOCOL:
+        release = PROTOCOLS[KEEPING_PROTOCOL].release
+        raise InvalidArgument(
+            f"the export needs version {release}, which some nodes do not have",
+            "delete what was created, upgrade all nodes, and repeat the import",
+        )
 
 
 def _propose_restore_other(args: Args, payload: bytes | None, bounds: Bounds) -> Proposal:

@@ -6,9 +6,11 @@ first message.
 
 from typing import Any
 
-from ...protocol.headers import DUE, FIRST_JOB, JOB, ORIGIN_OFFSET, ORIGIN_QUEUE, SCHEDULE
+from ...protocol.headers import DUE, FIRST_INCARNATION, FIRST_JOB, JOB, ORIGIN_OFFSET, ORIGIN_QUEUE, SCHEDULE
+from ...protocol.incarnations import is_part_of_keys
+from ...protocol.version import KEEPING_PROTOCOL
 
-LASTING_HEADERS = (SCHEDULE, DUE, FIRST_JOB)
+LASTING_HEADERS = (SCHEDULE, DUE, FIRST_JOB, FIRST_INCARNATION)
 
 
 def lasting_headers(headers: dict[str, Any] | None, index: int) -> dict[str, Any]:
@@ -21,6 +23,13 @@ def lasting_headers(headers: dict[str, Any] | None, index: int) -> dict[str, Any
     return {name: value for name, value in headers_at(headers, index).items() if name in LASTING_HEADERS}
 
 
+def name_first_incarnation(headers: dict[str, Any], incarnation: str, protocol: int) -> None:
+    """Record in `headers` that the original job is in the queue with this incarnation."""
+    headers.pop(FIRST_INCARNATION, None)
+    if protocol >= KEEPING_PROTOCOL and is_part_of_keys(incarnation):
+        headers[FIRST_INCARNATION] = incarnation
+
+
 def headers_of_retried(headers: dict[str, Any], index: int, is_fresh: bool) -> dict[str, Any]:
     """Return the headers for a dead letter that returns to its queue as an ordinary job.
 
@@ -30,6 +39,7 @@ def headers_of_retried(headers: dict[str, Any], index: int, is_fresh: bool) -> d
     retry_headers = lasting_headers(headers, index)
     if is_fresh:
         retry_headers.pop(FIRST_JOB, None)
+        retry_headers.pop(FIRST_INCARNATION, None)
     else:
         retry_headers.setdefault(FIRST_JOB, f"{headers[ORIGIN_QUEUE]}/{headers[ORIGIN_OFFSET] + index}")
     return retry_headers

@@ -22,6 +22,7 @@ from typing import Any, NamedTuple
 from ...common.errors import InvalidArgument, NotFound
 from ...peers.commands import JobKinds, Runs
 from ...peers.node_address import Address
+from ...protocol.incarnations import make_incarnation
 from ...protocol.job_status import JobStatus
 from ...protocol.large_values import is_stub
 from ...protocol.queue_options import QUEUE, Options
@@ -196,10 +197,9 @@ class State(Meter):
         """Create a queue or topic for this user. The caller has checked that the name is free."""
         queue = Queue(self.next_queue_id, name, kind, options, self.stamp_ms, self.rows, self.clock)
         queue.user = user
-        # The incarnation tells this queue from other queues with the same name. It includes the creation time,
-        # because a queue of another broker may have the same id.
+        # The incarnation tells this queue from other queues with the same name.
         if self.protocol >= LONG_LIFE_PROTOCOL:
-            queue.incarnation = f"{queue.id}.{self.stamp_ms:x}"
+            queue.incarnation = make_incarnation(queue.id, self.stamp_ms, self.protocol)
         if kind == QUEUE:
             queue.new_group("", 0)  # A queue has a single consumer group, whose name is "". It starts at offset 0.
 

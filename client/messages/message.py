@@ -75,8 +75,24 @@ class BaseMessage(metaclass=HidingGuesses):
 
     @property
     def id(self) -> str:
-        """The id of the message or job, `QUEUE/OFFSET`. It is the same in every attempt."""
+        """The id of the message or job, `QUEUE/OFFSET`. To recognize repeated work, use `idempotency_key`."""
         return f"{self.queue}/{self.offset}"
+
+    @property
+    def idempotency_key(self) -> str:
+        """A string that identifies the message, for `once` or for an external service that recognizes repeats.
+
+        It stays the same in every attempt, and when a dead letter is retried. Unlike `id`, it does not repeat after the
+        queue or topic is deleted and created again. Raises `InvalidArgument` if the message was read without a lease.
+        """
+        from ...protocol.idempotency_keys import make_idempotency_key  # Imported late to keep startup fast.
+
+        if not self.lease:
+            raise InvalidArgument(
+                f"message {self.id} was read without a lease, so it has no idempotency key",
+                "receive it with a consumer",
+            )
+        return make_idempotency_key(self.queue, self.offset, self._delivery.incarnation, self.all_headers)
 
     @property
     def attempt(self) -> int:

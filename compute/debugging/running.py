@@ -18,6 +18,7 @@ from ...protocol.headers import (
     AS_TASK,
     BUNDLED,
     COMMAND,
+    FIRST_INCARNATION,
     FIRST_JOB,
     FUNCTION,
     PARENT_QUEUES,
@@ -175,8 +176,8 @@ def _fetch(job: Job[Any]) -> tuple[Mapping[str, Any], bytes, dict[str, Any]]:
 
     # If the body is only a reference to a large value, download the value.
     body = job._run(read_inline(job.queue, job.offset, body))
-    # With FIRST_JOB, the job finds the steps that it has saved.
-    return reply.body, body, {**job_headers, FIRST_JOB: job.id}
+    # With FIRST_JOB, the job finds the steps that it has saved. Its step ids also need the incarnation.
+    return reply.body, body, {**job_headers, FIRST_JOB: job.id, FIRST_INCARNATION: job._ref.incarnation or ""}
 
 
 def _check_trust(job: Job[Any], submitter: str | None, trusts: Callable[[str], bool]) -> None:

@@ -30,6 +30,7 @@ class JobMetadata(NamedTuple):
     lease: int = 0
     timestamp: float = 0.0
     failures: int = 0
+    incarnation: str = ""  # Tells the job's queue from earlier queues with the same name.
 
     @property
     def may_have_saved(self) -> bool:
@@ -44,7 +45,8 @@ class BatchMetadata(NamedTuple):
     consecutive offsets, so thousands of jobs need only a few bytes. `headers` has an entry for each job, or one entry
     for all jobs, or is None if no job has headers. `last` has the offsets of the last attempts that may ask for a new
     process, and `harmless` has failures that are no reason for one. Both stay whole in `cut`, so that all ranks of an
-    MPI batch know about them.
+    MPI batch know about them. `incarnations` has a pair (lease, incarnation of the queue) for each lease, because the
+    queue may have been deleted and created again between two deliveries.
     """
 
     queue: str
@@ -52,6 +54,7 @@ class BatchMetadata(NamedTuple):
     headers: Sequence[Headers] | None = None
     last: Sequence[int] = ()
     harmless: Sequence[Harmless] = ()
+    incarnations: Sequence[tuple[int, str]] = ()
 
     def cut(self, first: int, end: int) -> BatchMetadata:
         """Return the metadata of the jobs from index `first` up to, but not including, index `end`."""
@@ -67,7 +70,7 @@ class BatchMetadata(NamedTuple):
 
         is_shared = self.headers is None or len(self.headers) == 1
         headers = self.headers if is_shared else (self.headers or [])[first:end]
-        return BatchMetadata(self.queue, spans, headers, self.last, self.harmless)
+        return BatchMetadata(self.queue, spans, headers, self.last, self.harmless, self.incarnations)
 
     def with_needs(self, needs: Needs) -> BatchMetadata:
         """Return the metadata as if the jobs had been submitted with these needs."""
@@ -80,10 +83,11 @@ class BatchMetadata(NamedTuple):
         header_entries = self.headers or [None]
         # Either each job has its own entry, or all jobs share one.
         headers = iter(header_entries) if len(header_entries) > 1 else repeat(header_entries[0])
+        incarnations = dict(self.incarnations)
         for first, count, attempt, lease, published_ms, failures in self.spans:
             # This builds the tuples without any Python code per job, which matters for tiny jobs.
             fields = zip(
                 repeat(self.queue), range(first, first + count), repeat(attempt), headers, repeat(lease),
-                repeat(published_ms / 1000), repeat(failures), strict=False,
+                repeat(published_ms / 1000), repeat(failures), repeat(incarnations.get(lease, "")), strict=False,
             )  # fmt: skip
             yield from map(tuple.__new__, repeat(JobMetadata), fields)

@@ -274,6 +274,14 @@ class SavedValues:
             return SAVE_WARNING
         return ""
 
+    def make_key(self) -> str:
+        """Return the idempotency key of the job, or of this call in a block of calls."""
+        from ...protocol.idempotency_keys import make_idempotency_key  # Imported late to keep startup fast.
+
+        job = self._job
+        key = make_idempotency_key(job.queue, job.offset, job.incarnation, job.headers)
+        return key if self.call is None else f"{key}#{self.call}"
+
     def save_first_id(self) -> None:
         """Make sure that the next run of a study continues this call, even if the call dies in its first step."""
         if self.is_of_study and self._is_new and not self._names:

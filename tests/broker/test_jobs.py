@@ -264,7 +264,8 @@ def test_dead_letters_that_are_moved_back_are_jobs_like_others(world: World, ana
     ana.do("reject", lease=pulled(ana)["lease"], ranges=[[0, 1]], reason="why not")
     assert ana.do("move", queue="jobs.dead", target="jobs").ok == {"moved": 1}
     delivery = ana.pull("jobs")
-    assert (delivery.bodies, delivery.headers) == ([b"a"], [{"penstock-first-job": "jobs/0"}])
+    assert delivery.bodies == [b"a"]
+    assert delivery.headers == [{"penstock-first-job": "jobs/0", "penstock-first-incarnation": FIRST_QUEUE}]
 
 
 def test_a_completion_with_outputs_is_atomic(world: World, ana: Client) -> None:

@@ -3,7 +3,7 @@
 from typing import Any
 
 import pytest
-from kit.world import Client, Reply, World
+from kit.world import FIRST_QUEUE, Client, Reply, World
 
 from penstock.broker.state.state import SAVED_TABLE
 from penstock.protocol import wire
@@ -68,13 +68,13 @@ def test_a_retry_gets_what_the_dead_job_has_saved(world: World, pool: Client) ->
     dead_and_retried(pool)
     assert [saved(pool, "charge", offset) for offset in range(4)] == [None, None, b"0", b"1"]
     delivery = pool.pull("jobs", 2)
-    assert delivery.headers == [{FIRST: "jobs/0"}, {FIRST: "jobs/1"}]
+    assert delivery.headers == [{FIRST: id, "penstock-first-incarnation": FIRST_QUEUE} for id in ("jobs/0", "jobs/1")]
     # The same once more: the new jobs are the first ones still.
     save(pool, delivery.ok["lease"], "mail", b"m", offset=3)
     pool.do("nack", lease=delivery.ok["lease"], ranges=[[3, 1]])
     pool.do("job_retry_dead", queue="jobs")
     assert (saved(pool, "charge", 4), saved(pool, "mail", 4)) == (b"1", b"m")
-    assert pool.pull("jobs").headers == [{FIRST: "jobs/1"}]
+    assert pool.pull("jobs").headers == [{FIRST: "jobs/1", "penstock-first-incarnation": FIRST_QUEUE}]
 
 
 def test_a_fresh_retry_begins_anew(pool: Client) -> None:

@@ -241,7 +241,8 @@ def test_dead_and_retried_jobs_keep_the_headers_of_their_schedule(world: World, 
     assert {name: dead[name] for name in made} == made
     ana.do("schedule_pause", name="tick")
     assert ana.do("job_retry", queue="jobs", offset=0).status == "ok"
-    assert ana.pull("jobs").headers == [made | {"penstock-first-job": "jobs/0", "penstock-zone": "UTC"}]
+    original = {"penstock-first-job": "jobs/0", "penstock-first-incarnation": FIRST_QUEUE}
+    assert ana.pull("jobs").headers == [made | original | {"penstock-zone": "UTC"}]
 
 
 def test_jobs_of_schedules_obey_the_order_by_key(world: World, ana: Client) -> None:

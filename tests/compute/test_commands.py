@@ -77,6 +77,7 @@ def test_a_program_runs_in_the_folder_of_its_submitter_and_knows_its_job(
         >= {
             "HOME": "elsewhere",
             "PENSTOCK_JOB_ID": "commands/0",
+            "PENSTOCK_JOB_KEY": f"commands/0@{job._ref.incarnation}",
             "PENSTOCK_JOB_ATTEMPT": "1",
             "PENSTOCK_JOB_SEED": str(seed % 2**31),
             "PENSTOCK_ENDPOINT": broker.endpoints[0],

@@ -74,7 +74,7 @@ def test_a_step_runs_once_and_each_attempt_gets_its_result(broker: Broker) -> No
     job = order.submit(broker.connect(), amount=5, failures=1)
     assert broker.run_tasks("work", order) == Ran(done=1, failed=1)
     assert job.result(WAIT_S) == [("paid", 6), None, {"attempt": 1}, {"attempt": 2}]
-    assert calls == ["work/0/charge", "mail"]
+    assert calls == [f"work/0@{job._ref.incarnation}/charge", "mail"]
     assert (job.saved("charge"), job.saved()) == (("paid", 6), {"attempt": 2})
     assert job.describe().saved == ("charge", "mail", "")
     with pytest.raises(penstock.NotFound, match="job work/1 does not exist"):
@@ -87,7 +87,7 @@ def test_steps_outlive_the_primary(broker: Broker) -> None:
     assert broker.run_tasks("work", order, limit=1) == Ran(failed=1)
     broker.crash_primary()
     assert broker.run_tasks("work", order) == Ran(done=1)
-    assert (job.result(WAIT_S)[0], calls) == (("paid", 6), ["work/0/charge", "mail"])
+    assert (job.result(WAIT_S)[0], calls) == (("paid", 6), [f"work/0@{job._ref.incarnation}/charge", "mail"])
 
 
 @pytest.mark.slow
@@ -96,10 +96,15 @@ def test_a_retried_job_goes_on_and_a_fresh_one_begins_anew(broker: Broker) -> No
     assert broker.run_tasks("work", order) == Ran(failed=2)
     second = first.retry()
     assert broker.run_tasks("work", order) == Ran(failed=2)
-    assert calls == ["work/0/charge", "mail"]
+    assert calls == [f"work/0@{first._ref.incarnation}/charge", "mail"]
     second.retry(fresh=True)
     assert broker.run_tasks("work", order) == Ran(failed=2)
-    assert calls == ["work/0/charge", "mail", "work/2/charge", "mail"]
+    assert calls == [
+        f"work/0@{first._ref.incarnation}/charge",
+        "mail",
+        f"work/2@{first._ref.incarnation}/charge",
+        "mail",
+    ]
 
 
 def test_a_step_may_be_a_coroutine(broker: Broker) -> None:

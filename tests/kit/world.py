@@ -16,7 +16,7 @@ from penstock.protocol.operations import COUNTED
 from penstock.testing.memory_disk import MemoryDisk
 
 START_MS = 1_000_000
-FIRST_QUEUE = f"1.{START_MS:x}"  # The incarnation of the first queue, if it is created at the start.
+FIRST_QUEUE = f"1-{START_MS:x}"  # The incarnation of the first queue, if it is created at the start.
 
 
 class Reply(wire.Reply):
