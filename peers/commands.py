@@ -779,6 +779,15 @@ class RestorePool(NamedTuple):
     period: tuple[Any, ...]
 
 
+class RestoreFinishedTimes(NamedTuple):
+    """Import the record of a schedule's finished times. The other fields are the arguments of `FinishedTimes`."""
+
+    name: str
+    started_ms: int
+    dropped_ms: int
+    runs: tuple[tuple[int, int, int], ...]
+
+
 class RestoreAnswers(NamedTuple):
     """Import another broker's stored replies to requests with a `once` id, so that they are not executed again.
 
@@ -908,6 +917,7 @@ KINDS: dict[int, type[Any]] = {
     120: EndOrphans,
     121: StartJobs,
     122: DrainPools,
+    125: RestoreFinishedTimes,
     130: DropResults,
 }
 CODES: dict[type[Any], int] = {kind: code for code, kind in KINDS.items()}

@@ -6,7 +6,7 @@ from ...peers import commands as cmd
 from ...peers.entry import Entry
 from ...peers.node_address import Address
 from ...protocol.queue_options import QUEUE
-from ...protocol.version import PROTOCOLS, STEPS_PROTOCOL
+from ...protocol.version import KEEPING_PROTOCOL, PROTOCOLS, STEPS_PROTOCOL
 from ..queues.queue import Queue
 from ..state.sessions import Body
 from ..state.state import State
@@ -33,6 +33,8 @@ def set_protocol(state: State, entry: Entry, command: cmd.SetProtocol) -> Body:
     if command.protocol not in PROTOCOLS:
         raise RuntimeError(f"the cluster speaks protocol {command.protocol}: install a newer version on this node")
     state.protocol = max(state.protocol, command.protocol)
+    if state.protocol >= KEEPING_PROTOCOL:
+        state.schedules.start_records(state.clock.at(state.stamp_ms))
     # Newer protocol versions count `max_bytes` per message, so the primary may have to measure stored messages.
     state.request_measurement(*state.queues.loaded.values())
     return {}

@@ -24,9 +24,10 @@ from ..state.sessions import Body
 from ..state.state import State
 from .continued_calls import take_over_saved_values
 from .dependencies import CANCEL, check_parents, wait_for_parents
-from .endings import drop_oldest, make_room
+from .endings import check_room, drop_oldest, make_room
 from .job_arrays import keep_batches_as_arrays
 from .measure import sizes_in
+from .scheduled_batches import split_scheduled
 from .task_options import with_priority
 
 RECHECK_MS = 60_000  # How long to wait before checking a deduplication id again if its job has not finished.
@@ -75,7 +76,17 @@ def append(
         queue.groups[""].check_kinds(queue.next, command.kinds, user, state.protocol)
 
     bodies = Bodies(entry_index or entry.index, 0, command.count)
-    first = add(state, entry, queue, command, bodies, headers, submitter)
+    may_be_backfill = state.schedules.by_name and entry_index is None and not command.plain and queue.kind == QUEUE
+    if may_be_backfill and (
+        jobs := split_scheduled(state, entry, command, submitter or state.submitter_of(entry.session))
+    ):
+        first = queue.next
+        check_room(queue, command.count, command.size, may_exceed=True)  # Refuse the batch before any job is added.
+        for index, (job, due_headers) in enumerate(jobs):
+            job_headers = {**(due_headers or {}), **(headers or {})} or None
+            add(state, entry, queue, job, bodies._replace(start=index), job_headers, submitter)
+    else:
+        first = add(state, entry, queue, command, bodies, headers, submitter)
     if command.properties is not None and "array" in command.properties:
         keep_batches_as_arrays(state, entry, [command], [first])
     return with_incarnation({"offset": first, "count": command.count, "index": entry.index}, queue)

@@ -9,11 +9,12 @@ from ...common.errors import AlreadyExists, InvalidArgument, NotFound, QueueFull
 from ...peers import commands as cmd
 from ...peers.entry import Entry
 from ...protocol.access import PUSH, rights_on
+from ...protocol.finished_times import FinishedTimes
 from ...protocol.headers import DUE, SCHEDULE
 from ...protocol.queue_options import QUEUE
 from ...protocol.refusal_texts import describe_missing
 from ...protocol.scheduled import SUBMITTER_PREFIX
-from ...protocol.version import LONG_LIFE_PROTOCOL, RIGHTS_PROTOCOL
+from ...protocol.version import KEEPING_PROTOCOL, LONG_LIFE_PROTOCOL, RIGHTS_PROTOCOL
 from ..queues.submitters import submitter_of
 from ..state.access import AccessTable
 from ..state.schedules import STOPPED_LISTED_MAX, Run, Schedule, Timing
@@ -53,6 +54,8 @@ def add(state: State, entry: Entry, command: cmd.AddSchedule) -> Body:
     schedule = Schedule(command.name, job, timing, command.missed, command.overlap, entry.index)
     schedule.created_ms = entry.stamp_ms
     schedule.user = state.user_in(entry.session)
+    if state.protocol >= KEEPING_PROTOCOL:
+        schedule.finished = FinishedTimes() if replaced is None else replaced.finished
     if replaced is not None and state.protocol >= LONG_LIFE_PROTOCOL:
         # Keep a user's pause, but not the broker's, which has a reason. The change may have fixed that reason.
         schedule.paused = replaced.paused and not replaced.reason
@@ -67,6 +70,12 @@ def add(state: State, entry: Entry, command: cmd.AddSchedule) -> Body:
     state.references.add(entry.index, entry.index)  # Keep this log entry, because it holds the body of the jobs.
     state.emit("schedule.added", schedule.queue, schedule=schedule.name)
     return schedule.info(state.clock, state.access)
+
+
+def restore_finished(state: State, entry: Entry, command: cmd.RestoreFinishedTimes) -> Body:
+    """Give an imported schedule the record of finished times from its export."""
+    schedule_of(state, command.name).finished = FinishedTimes(command.started_ms, command.dropped_ms, command.runs)
+    return {}
 
 
 def check(state: State, job: cmd.AppendMessages) -> None:

@@ -108,6 +108,7 @@ HANDLERS: dict[type[Any], Handler] = {
     cmd.PauseSchedule: schedules.pause,
     cmd.FireSchedule: schedules.fire,
     cmd.RunSchedule: schedules.run,
+    cmd.RestoreFinishedTimes: schedules.restore_finished,
     # Commands for client sessions.
     cmd.OpenSession: sessions.open_session,
     cmd.EndSession: sessions.end_session,

@@ -574,6 +574,7 @@ class Reader:
                 "schedule": name, **args, "overlap": schedule.overlap, "next_ms": min(schedule.next_ms, MOMENT_MAX_MS),
                 "options": dict(info["properties"]), "paused": schedule.paused, "body": body,
                 "headers": _filter_client_headers(headers[0] if headers else None),
+                **_non_empty(finished=schedule.finished and schedule.finished.pack()),
             }  # fmt: skip
 
 

@@ -9,7 +9,8 @@ from msgpack import packb, unpackb
 from ...common.errors import InvalidArgument, TooLarge, shown
 from ...peers import commands as cmd
 from ...protocol.bundles import DECLARED_CODE
-from ...protocol.headers import ARGUMENTS, FIRST_INCARNATION, OPTIONS, SOME_ARGUMENTS
+from ...protocol.finished_times import FinishedTimes
+from ...protocol.headers import ARGUMENTS, FIRST_INCARNATION, OPTIONS, SOME_ARGUMENTS, ZONE
 from ...protocol.incarnations import INCARNATION, INCARNATIONS
 from ...protocol.job_status import JobStatus
 from ...protocol.kinds import Integer, Text
@@ -127,7 +128,7 @@ def _build_stored_messages(
         count = row[1]
         added_headers, properties = row[-2:]
         check_added_headers(added_headers)
-        if FIRST_INCARNATION in added_headers:
+        if FIRST_INCARNATION in added_headers or ZONE in added_headers:
             _check_upgraded(state)
         if relative_times := {"ttl_ms", "delay_ms"} & properties.keys():
             raise InvalidArgument(
@@ -229,20 +230,27 @@ def _check_upgraded(state: State) -> None:
 
 
 def _propose_restore_other(args: Args, payload: bytes | None, bounds: Bounds) -> Proposal:
-    """Build the command that imports an unsent notice, a period of a pool, a watch, or the options of a queue's tasks.
+    """Build the command that imports a notice, a pool's period, a watch, task options or a schedule's finished times.
 
     A watch is a user's request to be sent a notice when jobs finish or die. A period is a time during which a pool ran.
-    The request must have exactly one of the four. Raises InvalidArgument.
+    The request must have exactly one of the five. Raises InvalidArgument.
     """
     state = bounds.state
-    parts = [name for name in ("tasks", "watch", "notice", "pool") if args.get(name)]
+    parts = [name for name in ("tasks", "watch", "notice", "pool", "finished") if args.get(name)]
     # There must be exactly one part, and a queue must be given if and only if that part belongs to a queue.
     if len(parts) != 1 or ("queue" in args) != (parts[0] in ("tasks", "watch")):
-        raise InvalidArgument("the arguments do not go together", "give notice, pool, or queue with tasks or watch")
+        raise InvalidArgument(
+            "the arguments do not go together", "give notice, pool, finished, or queue with tasks or watch"
+        )
 
     if "notice" in args:
         # A notice is a (key, value) pair. `SetWatch` stores it, because notices and watches share a table.
         return Proposal(cmd.SetWatch(args["notice"][0], True), pack_payload([args["notice"][1]]))
+
+    if "finished" in args:
+        _check_upgraded(state)
+        FinishedTimes(*args["finished"][1:]).check()  # The first field is the schedule's name.
+        return Proposal(cmd.RestoreFinishedTimes(*args["finished"]), NO_PAYLOAD)
 
     if "pool" in args:
         # The last field of a period has the pool's default tasks. Replace their queue names by this broker's ids.

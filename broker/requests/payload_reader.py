@@ -122,6 +122,9 @@ class PayloadReader:
         headers = extent.extra_headers
         if headers is None or SCHEDULE not in headers or DUE not in headers:
             return None
+        if ZONE in headers:
+            return Scheduled(headers[SCHEDULE], headers[DUE], headers[ZONE])
+
         schedule = self.state.schedules.by_name.get(headers[SCHEDULE])
         zone = "" if schedule is None else schedule.timing.tz
         if schedule is None or schedule.entry_index != extent.entry_index:

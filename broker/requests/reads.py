@@ -110,6 +110,8 @@ def describe_schedule(
     # Add the fields that a client needs to find the due times for which the schedule has no job.
     is_owner = schedule.user == (NODE_USER if caller is None else caller.user)
     gap_fields: dict[str, Any] = {"now_ms": state.clock.at(now_ms), "is_owner": is_owner}
+    if schedule.finished is not None:
+        gap_fields["finished"] = schedule.finished.pack()
     if may_have_acked_jobs(state, schedule):
         gap_fields["acked"] = True
     former_queue = find_former_queue(state, schedule)

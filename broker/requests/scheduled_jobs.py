@@ -1,11 +1,11 @@
-"""Keeps and finds the due times of scheduled jobs, without adding anything to the replicated state.
+"""Keeps and finds the due times of scheduled jobs.
 
 | job | where its due time is |
 |---|---|
 | unfinished or dead | in the headers that the broker has added to its extent |
 | done | in the header SCHEDULED of the copy beside its result (see `kept_messages.py`) |
 | cancelled | in the payload of the `Cancel` entry, which the state machine ignores |
-| submitted again, or to fill a gap | in its own header SCHEDULED |
+| submitted again, or to fill a gap | in its own header SCHEDULED, and see `scheduled_batches.py` |
 
 Retries keep the submitter of a job. So a job counts as scheduled only if its submitter names the schedule, and other
 jobs cost no lookup.

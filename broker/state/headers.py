@@ -6,11 +6,11 @@ first message.
 
 from typing import Any
 
-from ...protocol.headers import DUE, FIRST_INCARNATION, FIRST_JOB, JOB, ORIGIN_OFFSET, ORIGIN_QUEUE, SCHEDULE
+from ...protocol.headers import DUE, FIRST_INCARNATION, FIRST_JOB, JOB, ORIGIN_OFFSET, ORIGIN_QUEUE, SCHEDULE, ZONE
 from ...protocol.incarnations import is_part_of_keys
 from ...protocol.version import KEEPING_PROTOCOL
 
-LASTING_HEADERS = (SCHEDULE, DUE, FIRST_JOB, FIRST_INCARNATION)
+LASTING_HEADERS = (SCHEDULE, DUE, ZONE, FIRST_JOB, FIRST_INCARNATION)
 
 
 def lasting_headers(headers: dict[str, Any] | None, index: int) -> dict[str, Any]:

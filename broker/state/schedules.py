@@ -5,6 +5,9 @@ from heapq import heapify, heappop, heappush
 from typing import Any, NamedTuple
 
 from ...peers.commands import AppendMessages
+from ...protocol.finished_times import FinishedTimes
+from ...protocol.headers import DUE, ORIGIN_QUEUE, SCHEDULE
+from ..queues.extents import Extents
 from ..queues.wall_clock import WallClock
 from .access import AccessTable
 
@@ -46,12 +49,14 @@ class Schedule:
     - `reason` says why the broker paused the schedule.
     - `past_due_ms` holds an interval's last due times before each clock change.
     - `former` is the last job of a replaced schedule that had another queue. It stands in for `last` to avoid overlaps.
+    - `finished` has the due times for which a job has succeeded. It is None before protocol 8.
     """
 
     __slots__ = (
         "arrears",
         "created_ms",
         "entry_index",
+        "finished",
         "fired",
         "former",
         "job",
@@ -86,6 +91,7 @@ class Schedule:
         self.skipped = 0  # The number of due times at which no job was created.
         self.last: Run | None = None  # The most recent job.
         self.former: Run | None = None
+        self.finished: FinishedTimes | None = None
         self.past_due_ms: list[int] = []
         # The id of the user who owns the schedule and its jobs. This user must have the right to push to the queue.
         self.user = 0
@@ -107,7 +113,7 @@ class Schedule:
 
     def pack(self) -> list[Any]:
         """Return all fields, for a checkpoint or a digest."""
-        optional_fields = [self.user, self.past_due_ms, self.former]
+        optional_fields = [self.user, self.past_due_ms, self.former, self.finished and self.finished.pack()]
         # The stored format omits unused trailing fields.
         while optional_fields and not optional_fields[-1]:
             optional_fields.pop()
@@ -147,7 +153,8 @@ class Schedule:
         # `pack` omits these fields from the end if they are unused.
         schedule.user = optional_fields[0] if optional_fields else 0
         schedule.past_due_ms = [*optional_fields[1]] if optional_fields[1:] else []
-        schedule.former = Run(*optional_fields[2]) if optional_fields[2:] else None
+        schedule.former = Run(*optional_fields[2]) if optional_fields[2:] and optional_fields[2] else None
+        schedule.finished = FinishedTimes(**optional_fields[3]) if optional_fields[3:] else None
         schedule.last = None if last is None else Run(*last)
         return schedule
 
@@ -198,6 +205,24 @@ class Schedules:
         schedule.reason = ""
         self.stopped.pop(schedule.name, None)
         self.arm(schedule)
+
+    def start_records(self, wall_ms: int) -> None:
+        """Give each schedule from before protocol 8 a record of the times that finish from now on."""
+        for schedule in self.by_name.values():
+            schedule.finished = schedule.finished or FinishedTimes(started_ms=wall_ms)
+
+    def record_done(self, extents: Extents, first: int, end: int) -> None:
+        """Record the due times of the scheduled jobs among the jobs [first, end), which have succeeded."""
+        while first < end:
+            extent = extents.at(first)
+            first = extent.end
+            headers = extent.extra_headers
+            # A dead letter keeps its due time, but a consumer that acks it has not done the job.
+            if headers is None or DUE not in headers or ORIGIN_QUEUE in headers:
+                continue
+            schedule = self.by_name.get(headers.get(SCHEDULE, ""))
+            if schedule is not None and schedule.finished is not None:
+                schedule.finished.add(headers[DUE])
 
     def arm(self, schedule: Schedule) -> None:
         """Add a schedule to the heap of due times. Call this whenever its next due time has changed."""

@@ -548,6 +548,8 @@ class State(Meter):
             return
 
         self.queues_with_ended_jobs[queue.name] = None
+        if self.schedules.by_name and status == JobStatus.DONE:
+            self.schedules.record_done(queue.extents, first, end)
         # Only the messages below `sizes.end` have known individual sizes, which can be released at once.
         if first < queue.sizes.end:
             queue.release_bytes(queue.sizes.between(first, end))

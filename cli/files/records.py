@@ -17,10 +17,12 @@ from itertools import groupby
 from typing import TYPE_CHECKING, Final
 
 from ...client.connection.steps import Steps
+from ...client.jobs.schedule_jobs import read_state
 from ...client.session.request import Request
 from ...common.errors import AlreadyExists, InvalidArgument, PenstockError, PermissionDenied, shown
 from ...protocol import values, wire
 from ...protocol.access import ADMIN, EVERYTHING
+from ...protocol.finished_times import FinishedTimes
 from ...protocol.incarnations import INCARNATION
 from ...protocol.kinds import Name
 from ...protocol.limits import ARRAY_RANGES_MAX, CANCEL_MAX, RESTORED_MAX
@@ -396,7 +398,18 @@ class Importer:
         )
         if record["paused"]:
             self._send_once("schedule_pause", {"name": name})
+        self._restore_finished_times(name, record.get("finished"))
         self._counts["schedules"] += 1
+
+    def _restore_finished_times(self, name: str, finished: Record | None) -> None:
+        """Give a schedule its record of finished times. Without one in the export, all past times are in doubt."""
+        state = self._client._run(read_state(name))
+        if state.finished is None:  # The broker keeps no such records yet, and starts one when it is upgraded.
+            return
+        finished = finished or FinishedTimes(started_ms=state.now_ms).pack()
+        fields = [name, finished["started_ms"], finished["dropped_ms"], finished["runs"]]
+        # The request has a fixed id, so that it does not shift the numbers of the others.
+        self._send_once("restore_other", {"finished": fields}, id=f"{self._schedules.get(name) or self._next_id()}f")
 
 
 def _list_created_names(records: list[Record], kind: str) -> set[str]:

@@ -3,6 +3,7 @@
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from ...protocol.finished_times import FinishedTimes
 from ...protocol.job_status import JobStatus
 from ...protocol.scheduled import SUBMITTER_PREFIX
 from ..connection.operations import describe
@@ -23,6 +24,7 @@ class ScheduleState(NamedTuple):
     is_owner: bool
     may_have_acked_jobs: bool
     former_queue: str | None  # The queue that still has jobs from before the schedule was moved, if that is known.
+    finished: FinishedTimes | None  # None if the broker keeps no record of finished times, as before 0.11.0.
 
 
 class ScheduleJobs(NamedTuple):
@@ -38,7 +40,10 @@ def read_state(name: str) -> Steps[ScheduleState]:
     reply = yield Request("schedule", {"name": name})
     body = reply.body
     info = ScheduleInfo.from_body(body, reply.data)
-    return ScheduleState(info, body["now_ms"], body["is_owner"], body.get("acked", False), body.get("former_queue"))
+    finished = FinishedTimes(**body["finished"]) if "finished" in body else None
+    return ScheduleState(
+        info, body["now_ms"], body["is_owner"], body.get("acked", False), body.get("former_queue"), finished
+    )
 
 
 def find_schedule_jobs(connection: Connection, schedule: ScheduleInfo) -> ScheduleJobs:
@@ -69,14 +74,31 @@ def count_forgotten_jobs(state: ScheduleState, jobs: ScheduleJobs) -> Steps[int]
 
     The broker has kept nothing of these jobs, not even their schedule, and other submitters may share the queue.
     """
-    queue = state.info.queue
-    # In this order, a job that arrives between the two requests is not taken for a forgotten job.
-    info = yield from describe(queue)
+    info = yield from describe(state.info.queue)
     if not _may_have_lost_jobs(state, jobs, info.options["result_ttl_ms"]):
         return 0
+    return (yield from _count_forgotten(state.info.queue, info.next))
+
+
+def _count_forgotten(queue: str, submitted_count: int) -> Steps[int]:
+    """Return how many jobs a queue has forgotten. Jobs that have arrived after `submitted_count` was read lower it."""
     reply = yield Request("job_counts", {"queue": queue})
     kept_count: int = sum(reply.body["counts"].values())
-    return max(0, info.next - kept_count)
+    return max(0, submitted_count - kept_count)
+
+
+def has_all_jobs(state: ScheduleState, jobs: ScheduleJobs) -> Steps[bool]:
+    """Return whether `jobs` has every job of the schedule, as far as the broker can tell."""
+    if state.may_have_acked_jobs or state.former_queue or jobs.foreign_count or _lacks_fired_jobs(state.info, jobs):
+        return False
+    info = yield from describe(state.info.queue)
+    return (yield from _count_forgotten(state.info.queue, info.next)) == 0
+
+
+def _lacks_fired_jobs(schedule: ScheduleInfo, jobs: ScheduleJobs) -> bool:
+    # `fired` counts the jobs that the schedule has created since `created_ms`.
+    dated_count = sum(due_ms >= schedule.created_ms for due_ms in jobs.latest)
+    return schedule.fired > dated_count + len(jobs.undated) + jobs.foreign_count
 
 
 def _may_have_lost_jobs(state: ScheduleState, jobs: ScheduleJobs, result_ttl_ms: int) -> bool:
@@ -85,22 +107,15 @@ def _may_have_lost_jobs(state: ScheduleState, jobs: ScheduleJobs, result_ttl_ms:
     That is possible if fewer jobs were found than the schedule has created, or if results may have expired by now.
     """
     schedule = state.info
-    # `fired` counts the jobs that the schedule has created since `created_ms`.
-    dated_count = sum(due_ms >= schedule.created_ms for due_ms in jobs.latest)
-    lacks_fired_jobs = schedule.fired > dated_count + len(jobs.undated) + jobs.foreign_count
-
     # A replacement resets the counter and the creation time, so an earlier job means that the true age is unknown.
     job_times_ms = [schedule.last_ms, *(job.get("submitted_ms") for job in jobs.latest.values())]
     was_replaced = any(at_ms is not None and at_ms < schedule.created_ms for at_ms in job_times_ms)
     is_old = state.now_ms - schedule.created_ms >= result_ttl_ms
-    return lacks_fired_jobs or was_replaced or is_old
+    return _lacks_fired_jobs(schedule, jobs) or was_replaced or is_old
 
 
 def describe_hidden_jobs(state: ScheduleState, jobs: ScheduleJobs) -> list[str]:
-    """Return a warning for each kind of job that is missing from the schedule's results, although it has not expired.
-
-    Such a job has no row in the table, and `schedule run --since` treats its due time as a gap to fill.
-    """
+    """Return a warning for each kind of job that has no row in the schedule's results, although it has not expired."""
     schedule = state.info
     warnings = []
     if jobs.foreign_count:
@@ -111,13 +126,13 @@ def describe_hidden_jobs(state: ScheduleState, jobs: ScheduleJobs) -> list[str]:
         )
     if state.former_queue is not None:
         warnings.append(
-            f"the schedule has moved, so its earlier jobs in the queue {state.former_queue} have no rows and fill no "
-            f"gaps. To see them: {format_listing(schedule.name, state.former_queue)}"
+            f"the schedule has moved, so its earlier jobs in the queue {state.former_queue} have no rows. "
+            f"To see them: {format_listing(schedule.name, state.former_queue)}"
         )
     if state.may_have_acked_jobs:
         warnings.append(
-            f"a consumer has acked jobs of the queue {schedule.queue}. An acked job leaves no row, so every --since "
-            "submits its time again. To keep the row, call message.complete() instead of message.ack()"
+            f"a consumer has acked jobs of the queue {schedule.queue}. An acked job leaves no row. "
+            "To keep the row, call message.complete() instead of message.ack()"
         )
     return warnings
 

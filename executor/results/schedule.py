@@ -72,6 +72,7 @@ def _describe_omissions(connection: Connection, state: ScheduleState, jobs: Sche
         ttl_ms = connection.run(describe(schedule.queue)).options["result_ttl_ms"]
         warnings.append(
             f"rows may be missing, because the queue {schedule.queue} no longer has {forgotten_count:,} of its jobs. "
-            f"Results are kept for {duration_text(ttl_ms)}. For longer: {suggest_longer_ttl(schedule.queue, ttl_ms)}"
+            f"Results are kept for at least {duration_text(ttl_ms)}. "
+            f"For longer: {suggest_longer_ttl(schedule.queue, ttl_ms)}"
         )
     return warnings

@@ -64,7 +64,9 @@ SHAPES = {
 # In format 11, the row of a new queue ends with its incarnation.
 SHAPES[11] = SHAPES[10] | {"queue": 25, "with_users": SHAPES[10]["with_users"] | {"queue": 25}}
 SHAPES[12] = SHAPES[11]  # Format 12 only has more commands.
-SHAPES[13] = SHAPES[12]  # In format 13, outcomes have a size, and the row of a queue with outcomes has their sum.
+# In format 13, outcomes have a size, and the row of a queue with outcomes has their sum.
+# A schedule has finished times.
+SHAPES[13] = SHAPES[12] | {"with_users": SHAPES[12]["with_users"] | {"schedule": 18}}
 
 
 def shape() -> dict[str, Any]:

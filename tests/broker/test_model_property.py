@@ -831,6 +831,7 @@ ELSEWHERE = {
     "AddRecord", "SaveValue", "Restore", "RestoreAnswers", "RestorePool", "Replace", "DeclareTasks", "Rerun",
     "NotePool", "LosePool", "SetWatch", "Reclaim", "KeepArray", "ForgetArrays", "StartJobs", "DrainPools",
     "DropResults",  # The simulation and test_older_results.py cover this command.
+    "RestoreFinishedTimes",  # tests/cli/test_finished_times.py covers this command.
     "EndOrphans",  # tests/upgrade covers this command.
     "PutValue", "ReleaseValues", "FreeValue",  # The simulation and tests/executor/values cover these.
 }  # fmt: skip

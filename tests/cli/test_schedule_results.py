@@ -83,11 +83,14 @@ def test_only_missing_times_are_computed_and_each_time_has_one_row(broker, clien
 def test_adding_a_schedule_says_how_long_results_are_kept(client, shell):
     words = ("schedule", "add", "t", "--queue", QUEUE, "--every", "1d", "--replace")
     added = shell(*words)
-    assert added.stderr == f"results are kept for 1d. For longer: penstock queue configure {QUEUE} --result-ttl 30d\n"
+    assert (
+        added.stderr
+        == f"results are kept for at least 1d. For longer: penstock queue configure {QUEUE} --result-ttl 30d\n"
+    )
     assert "kept" not in added.stdout
     assert shell(*words, "--json").stderr == ""
     client.configure(QUEUE, result_ttl="365d")
-    assert shell(*words).stderr == "results are kept for 365d\n"
+    assert shell(*words).stderr == "results are kept for at least 365d\n"
 
 
 def test_moving_a_schedule_to_another_queue_warns_of_the_rows_that_stay_behind(broker, client, shell):
@@ -159,7 +162,6 @@ def test_expired_rows_are_still_reported_after_results_are_kept_longer(broker, c
     broker.advance("26h")
     client.configure(QUEUE, result_ttl="365d")
     assert read_table(client)[1][0].startswith("rows may be missing")
-    assert "may have run before" in backfill(broker.endpoints, "2030-11-02").warnings[0]
 
 
 def test_a_consumer_that_acks_gets_the_headers_of_a_schedule_and_causes_a_warning(broker, client):
@@ -167,9 +169,8 @@ def test_a_consumer_that_acks_gets_the_headers_of_a_schedule_and_causes_a_warnin
     with client.consumer(QUEUE, prefetch=0) as consumer:
         message = consumer.receive(timeout=WAIT_S)
         message.ack().wait()
-    (warning,) = backfill(broker.endpoints, "2030-10-01", "2030-10-02").warnings
-    assert "An acked job leaves no row" in warning
-    assert read_table(client)[1][0] == warning
+    assert backfill(broker.endpoints, "2030-10-01", "2030-10-02").id is None
+    assert "An acked job leaves no row" in read_table(client)[1][0]
     assert message.all_headers["penstock-schedule"] == "s"
     assert message.all_headers["penstock-due"] == datetime.fromisoformat(DAYS[0]).timestamp() * 1000
     assert message.headers == {}
@@ -257,9 +258,7 @@ def test_jobs_that_have_expired_are_counted(broker, client):
     broker.advance("26h")
     rows, warnings = read_table(client)
     assert rows == [("2030-11-02T00:00:00+09:00", "queued", None)]
-    assert "no longer has 3 of its jobs. Results are kept for 1d" in warnings[0]
-    (warning,) = backfill(broker.endpoints, "2030-10-01", "2030-10-04").warnings
-    assert warning.startswith("3 of these times may have run before")
+    assert "no longer has 3 of its jobs. Results are kept for at least 1d" in warnings[0]
 
 
 def test_a_filled_time_has_its_row_even_if_no_arguments_are_kept(broker, client):
@@ -339,7 +338,7 @@ def test_only_the_owner_fills_gaps_and_only_the_jobs_of_the_owner_count(tmp_path
         rows = [(f"{year}-01-01T00:00:00+00:00", "queued", None) for year in (2020, 2021)]
         assert read_table(ana)[0] == read_table(admin)[0] == rows
 
-        assert "--since` submits their times again" in Shell("")("schedule", "give", "s", "admin", **as_admin).stderr
+        assert "for former owners" in Shell("")("schedule", "give", "s", "admin", **as_admin).stderr
         assert Shell("")(*words, **as_admin).stdout == "commands/3\n", "the job of ana no longer fills 2021"
 
         admin.schedules.give("s", "ana")

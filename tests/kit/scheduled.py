@@ -29,6 +29,6 @@ def list_done(*times):
     return [(time, "done", time) for time in times]
 
 
-def backfill(endpoints, since, until=None, name="s"):
+def backfill(endpoints, since, until=None, name="s", may_repeat=False):
     with penstock.connect(endpoints, name=f"schedule {name}") as client:
-        return fill_gaps(client, name, since, until)
+        return fill_gaps(client, name, since, until, may_repeat)

@@ -77,6 +77,9 @@ EXAMPLES: dict[type[Any], st.SearchStrategy[Any]] = {
         st.booleans(),
         st.sampled_from([(), ((), (), (), ((0, 1),))]),
     ),
+    cmd.RestoreFinishedTimes: st.builds(
+        cmd.RestoreFinishedTimes, text, numbers, numbers, st.tuples(st.tuples(numbers, numbers, numbers))
+    ),
     cmd.RestorePool: st.builds(cmd.RestorePool, st.tuples(numbers, text)),
     cmd.RestoreAnswers: st.builds(cmd.RestoreAnswers, st.tuples(st.tuples(st.none() | text, text, numbers))),
     cmd.TrimTopic: st.builds(cmd.TrimTopic, text, numbers),

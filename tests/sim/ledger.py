@@ -86,6 +86,8 @@ class Ledger:
         self.pages: list[TablePage] = []
         self.job_reports: list[Any] = []  # of jobs, by who asked for them
         self.lines: dict[int, Sequence[str]] = {}  # by offset: the log of a job, in the end
+        # Each item has a schedule, the offsets known to be acked, and its record of finished times after that.
+        self.finished_times: list[tuple[str, set[int], Any]] = []
         self.entries: Sequence[Entry] = ()
         self.clock_set: list[tuple[int, SetClock]] = []  # with the index of each entry
 

@@ -1,5 +1,6 @@
 """Due times work with a schedule that 0.9.0 has stored, and the times that it forgot are reported."""
 
+import shutil
 import subprocess
 import sys
 from contextlib import contextmanager
@@ -44,10 +45,18 @@ def restart_as(daemon, program):
     daemon.start()
 
 
+def start_empty_as(daemon, program):
+    """Start an old release on an empty directory, because it cannot open the data of this release."""
+    daemon.stop()
+    shutil.rmtree(daemon.data)
+    daemon.program = program
+    daemon.start()
+
+
 def test_a_schedule_of_the_ninth_release_gets_due_times(tmp_path, caplog):
     old = unpack_release(tmp_path / "old", NINTH)
     with PrivateDaemon(folder=tmp_path / "node") as daemon:
-        restart_as(daemon, old.program)
+        start_empty_as(daemon, old.program)
         with run_pool(old.program, daemon, tmp_path):
             command = [sys.executable, "-P", "-c", OLD_PROGRAM, daemon.endpoint]
             subprocess.run(command, env={"PYTHONPATH": str(old.path)}, check=True, timeout=WAIT_S)

@@ -48,7 +48,7 @@ NEW_CLIENTS = (("submit", "s2"), ("consume", "c2"), ("complete", "w2"))
 # Commands of the log that a release does not know. A new one, or a new field, needs a new protocol, and must not be
 # written before the cluster speaks that: see docs/internals/decisions/0039-upgrades.md.
 NEW_COMMANDS: dict[str, set[str]] = {
-    TENTH: {"DropResults"},
+    TENTH: {"DropResults", "RestoreFinishedTimes"},
 }
 NEW_COMMANDS[SEVENTH] = NEW_COMMANDS[EIGHTH] = NEW_COMMANDS[NINTH] = NEW_COMMANDS[TENTH]
 NEW_COMMANDS[SIXTH] = NEW_COMMANDS[SEVENTH] | {"StartJobs", "DrainPools"}

@@ -21,15 +21,15 @@ DAYS = {"*": range(1, 32), "1-15": range(1, 16), "25-31": range(25, 32)}
 WEEKDAYS = {"*": range(7), "SUN": [0], "MON-FRI": range(1, 6), "6,0": [6, 0]}
 EVENTS = ("none", "none", "down", "pause", "deploy", "edit", "edit_in_pause", "restart")
 ENDINGS = ("succeed", "dead", "dead", "cancelled")  # Unless all jobs of a step succeed, half of them end in this way.
-REPAIRS = ("none", "retry", "resize", "rerun", "rerun", "backfill", "backfill", "backfill")
+REPAIRS = ("none", "retry", "resize", "rerun", "rerun", "backfill", "backfill", "backfill", "repeat")
 
 
 @dataclass(frozen=True)
 class Plan:
     """Each step has an event, and the minutes that follow it. If `every_hours` is 0, the schedule uses `cron`.
 
-    Each step also has a treatment, which says how its jobs end and how the user then repairs the table. With three
-    `nodes`, a restart is a failover.
+    Each step also has a treatment, which says how its jobs end and how the user then repairs the table. The steps in
+    `losses` forget all results before the repair. With three `nodes`, a restart is a failover.
     """
 
     seed: int
@@ -42,6 +42,7 @@ class Plan:
     steps: tuple[tuple[str, int], ...]
     treatments: tuple[tuple[str, str], ...]
     nodes: int
+    losses: tuple[int, ...]
 
     def __str__(self) -> str:
         return " ".join(f"{part}={value}" for part, value in [*vars(self).items()][1:])
@@ -68,6 +69,7 @@ def draw(seed: int, **changes: object) -> Plan:
         steps=tuple((random.choice(EVENTS), random.choice((25, 50, 130, 700, 1400))) for _ in range(5)),
         treatments=tuple((random.choice(ENDINGS), random.choice(REPAIRS)) for _ in range(5)),
         nodes=random.choice((1, 1, 1, 3)),
+        losses=tuple(step for step in range(5) if random.random() < 0.25),
     )
     if unknown := changes.keys() - vars(plan).keys():
         raise ValueError(f"a plan has no part {min(unknown)}")

@@ -1,4 +1,7 @@
-"""The model of a schedule's table: each job reads its own due time, and each time's row has its latest job."""
+"""The model of a schedule's table: each job reads its own due time, and each time's row has its latest job.
+
+A backfill runs a time that has ever succeeded only if it is told to repeat it, and only if its result is gone.
+"""
 
 from datetime import UTC, datetime, timedelta
 from random import Random
@@ -24,13 +27,17 @@ class Results:
         # These have the status and the offset of the latest job of each due time. The times are in UTC.
         self._statuses: dict[datetime, str] = {}
         self._offsets: dict[datetime, int] = {}
+        self._finished: set[datetime] = set()
+        self._has_lost_jobs = False
 
     def play_step(self, number: int, waiting: dict[datetime, int]) -> list[str]:
         """End the `waiting` jobs, which are given by their due times, and return the violations of the law."""
         ending, repair = self._plan.treatments[number]
         self._end(waiting, ending)
-        if repair == "backfill":
-            right, seen = self._backfill()
+        if number in self._plan.losses:
+            self._forget_jobs()
+        if repair in ("backfill", "repeat"):
+            right, seen = self._backfill(may_repeat=repair == "repeat")
             if [*seen] != right:
                 return [f"step {number} fills {[*map(str, seen)]}, not {[*map(str, right)]}"]
             self._end(seen, ending)
@@ -41,7 +48,14 @@ class Results:
         right_rows = [self._make_row(due) for due in sorted(self._statuses)]
         if rows != right_rows:
             return [f"step {number} has the rows {rows}, not {right_rows}"]
-        return [f"step {number} warns: {text}" for text in warnings if not text.startswith("there is no result in")]
+        expected = ("there is no result in", *["rows may be missing"] * self._has_lost_jobs)
+        return [f"step {number} warns: {text}" for text in warnings if not text.startswith(expected)]
+
+    def _forget_jobs(self) -> None:
+        if end := self._client.describe(QUEUE).next:
+            self._client.job_array(f"{QUEUE}/0-{end - 1}").forget()
+            self._statuses.clear()
+            self._has_lost_jobs = True
 
     def _format(self, due: datetime) -> str:
         return due.astimezone(self._zone).isoformat()
@@ -59,6 +73,8 @@ class Results:
                 self._client.job(f"{QUEUE}/{offset}").cancel()
             elif self._statuses[due] == "dead":
                 failing.add(self._format(due))
+            else:
+                self._finished.add(due)
         try:
             self._broker.run_tasks(QUEUE, tell_time)
         finally:
@@ -75,7 +91,7 @@ class Results:
             new_jobs[due] = job.offset
         return new_jobs
 
-    def _backfill(self) -> tuple[list[datetime], dict[datetime, int]]:
+    def _backfill(self, may_repeat: bool) -> tuple[list[datetime], dict[datetime, int]]:
         """Fill the gaps of a range, and return the right due times and the new jobs.
 
         Both ends are at or near due times, because that is where a mistake would show.
@@ -88,8 +104,10 @@ class Results:
         has_until = since < until and self._random.random() < 0.5
 
         in_range = [due for due in past if since <= due and not (has_until and due >= until)]
-        right = [due for due in in_range if self._statuses.get(due) != "done"]
-        filled = backfill(self._broker.endpoints, since.isoformat(), until.isoformat() if has_until else None)
+        missing = [due for due in in_range if self._statuses.get(due) != "done"]
+        right = [due for due in missing if may_repeat or due not in self._finished]
+        until_text = until.isoformat() if has_until else None
+        filled = backfill(self._broker.endpoints, since.isoformat(), until_text, may_repeat=may_repeat)
         dues = [datetime.fromtimestamp(due_ms / 1000, UTC) for due_ms in filled.due_times_ms]
         offsets = [job.offset for job in self._client.job_array(filled.id)] if filled.id else []
         return right, dict(zip(dues, offsets, strict=True))

@@ -1,9 +1,14 @@
-"""Schedules: each due time makes one job, whoever is the primary, and no other time does."""
+"""Schedules: each due time makes one job, whoever is the primary, and no other time does.
+
+A schedule remembers each time whose job was acked.
+"""
 
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
+from penstock.client.session.request import Request
 from penstock.peers.commands import AddSchedule, Create, FireSchedule, Noop
+from penstock.protocol.finished_times import FinishedTimes
 from penstock.protocol.wire import pack_payload
 
 from ..consumers import LATER_MS, REFUSALS, Asker, LeaseConsumer
@@ -53,6 +58,8 @@ class Secretary(Asker):
         elif self.random.random() < 0.3:
             op = self.random.choice(("schedule_pause", "schedule_pause", "schedule_remove"))
             self._ask(op, self.random.choice(sorted(self._standing)))
+        else:
+            self._read_finished_times(self.random.choice(sorted(self._standing)))
         self._due_ms = self.soon_ms(now_ms)
         return self._due_ms
 
@@ -61,6 +68,16 @@ class Secretary(Asker):
         name = f"{kind}-{self._count}"
         self._count += 1
         self._ask("schedule_add", name, pack_payload([name.encode()]), queue=TICKS, **args)
+
+    def _read_finished_times(self, name: str) -> None:
+        ledger = self.world.ledger
+        acked = {*ledger.settled(TICKS)}
+
+        def done(request: Request) -> None:
+            if request.error is None and "finished" in request.body:
+                ledger.finished_times.append((name, acked, FinishedTimes(**request.body["finished"])))
+
+        self.ask("schedule", {"name": name}, done)
 
     def _ask(self, op: str, name: str, payload: bytes | None = None, **args: Any) -> None:
         def done(asked: Asked) -> None:
@@ -84,6 +101,7 @@ class Janitor(LeaseConsumer):
 
 def judge(ledger: Ledger) -> Iterator[str]:
     yield from one_at_a_time(ledger, TICKS)
+    yield from _check_finished_times(ledger)
     first_ms: dict[str, int] = {}
     fired: dict[tuple[str, int, int], int] = {}  # by name, due time and log time: the entry that made the job
     has_queue = False  # until then a schedule is refused
@@ -127,6 +145,19 @@ def judge(ledger: Ledger) -> Iterator[str]:
     for name, made in dues.items():
         if name.startswith("all"):
             yield from _none_missed(ledger, name, first_ms[name], made)
+
+
+def _check_finished_times(ledger: Ledger) -> Iterator[str]:
+    headers = {offset: deliveries[0].headers for offset, deliveries in ledger.given(TICKS).items()}
+    for name, acked, record in ledger.finished_times:
+        dues = {offset: job["penstock-due"] for offset, job in headers.items() if job["penstock-schedule"] == name}
+        recorded = {
+            at_ms for first_ms, last_ms, step_ms in record.runs for at_ms in range(first_ms, last_ms + 1, step_ms)
+        }
+        if lacking := {dues[offset] for offset in acked & dues.keys()} - recorded:
+            yield f"{name} has forgotten that {min(lacking)} has finished"
+        if invented := recorded - {*dues.values()}:
+            yield f"{name} takes {min(invented)} for finished, although nobody has received its job"
 
 
 def _none_missed(ledger: Ledger, name: str, first_ms: int, made: dict[int, int]) -> Iterator[str]:
