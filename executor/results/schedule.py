@@ -1,6 +1,7 @@
 """Builds the table of a schedule's results, which has one row for each due time."""
 
-from typing import TYPE_CHECKING
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any
 
 from ...client.connection.operations import describe
 from ...client.jobs.keeping import suggest_longer_ttl
@@ -69,10 +70,20 @@ def _describe_omissions(connection: Connection, state: ScheduleState, jobs: Sche
         )
     warnings += describe_hidden_jobs(state, jobs)
     if forgotten_count := connection.run(count_forgotten_jobs(state, jobs)):
-        ttl_ms = connection.run(describe(schedule.queue)).options["result_ttl_ms"]
+        options = connection.run(describe(schedule.queue)).options
         warnings.append(
             f"rows may be missing, because the queue {schedule.queue} no longer has {forgotten_count:,} of its jobs. "
-            f"Results are kept for at least {duration_text(ttl_ms)}. "
-            f"For longer: {suggest_longer_ttl(schedule.queue, ttl_ms)}"
+            f"{_describe_retention(schedule.queue, options)}"
         )
     return warnings
+
+
+def _describe_retention(queue: str, options: Mapping[str, Any]) -> str:
+    """Return which results a queue with these options keeps, and the command that makes it keep more."""
+    ttl_ms = options["result_ttl_ms"]
+    if size := options.get("keep_results"):
+        return (
+            f"After {duration_text(ttl_ms)}, it keeps only its newest results. "
+            f"For more: penstock queue configure {queue} --keep-results {max(1, 2 * size >> 20)}MiB"
+        )
+    return f"Results are kept for {duration_text(ttl_ms)}. For longer: {suggest_longer_ttl(queue, ttl_ms)}"

@@ -38,7 +38,7 @@ def broker():
 @pytest.fixture
 def client(broker):
     client = broker.connect()
-    client.create_queue(QUEUE)
+    client.create_queue(QUEUE, result_ttl="1d")
     client.schedules.add("s", tell_time, {"version": 7}, cron="@daily", tz="Asia/Tokyo")
     return client
 
@@ -83,14 +83,13 @@ def test_only_missing_times_are_computed_and_each_time_has_one_row(broker, clien
 def test_adding_a_schedule_says_how_long_results_are_kept(client, shell):
     words = ("schedule", "add", "t", "--queue", QUEUE, "--every", "1d", "--replace")
     added = shell(*words)
-    assert (
-        added.stderr
-        == f"results are kept for at least 1d. For longer: penstock queue configure {QUEUE} --result-ttl 30d\n"
-    )
+    assert added.stderr == f"results are kept for 1d. For longer: penstock queue configure {QUEUE} --result-ttl 30d\n"
     assert "kept" not in added.stdout
     assert shell(*words, "--json").stderr == ""
     client.configure(QUEUE, result_ttl="365d")
-    assert shell(*words).stderr == "results are kept for at least 365d\n"
+    assert shell(*words).stderr == "results are kept for 365d\n"
+    client.configure(QUEUE, keep_results="1GiB")
+    assert shell(*words).stderr == "", "time alone deletes no result"
 
 
 def test_moving_a_schedule_to_another_queue_warns_of_the_rows_that_stay_behind(broker, client, shell):
@@ -258,7 +257,15 @@ def test_jobs_that_have_expired_are_counted(broker, client):
     broker.advance("26h")
     rows, warnings = read_table(client)
     assert rows == [("2030-11-02T00:00:00+09:00", "queued", None)]
-    assert "no longer has 3 of its jobs. Results are kept for at least 1d" in warnings[0]
+    assert "no longer has 3 of its jobs. Results are kept for 1d" in warnings[0]
+
+
+def test_a_queue_that_keeps_results_by_size_names_that_option(broker, client):
+    client.configure(QUEUE, keep_results="1GiB")
+    broker.advance("4h")
+    broker.run_tasks(QUEUE, tell_time)
+    client.job(f"{QUEUE}/0").forget()
+    assert read_table(client)[1][0].endswith(f"penstock queue configure {QUEUE} --keep-results 2048MiB")
 
 
 def test_a_filled_time_has_its_row_even_if_no_arguments_are_kept(broker, client):

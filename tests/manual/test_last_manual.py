@@ -39,7 +39,14 @@ class BrokenExample(NamedTuple):
 
 # The deliberate breaks since the last release.
 BROKEN_NAMES: list[BrokenName] = []
-BROKEN_EXAMPLES: list[BrokenExample] = []
+BROKEN_EXAMPLES: list[BrokenExample] = [
+    BrokenExample(
+        "docs/jobs/schedules.md",
+        "results are kept for 1d. For longer: penstock queue configure reports --result-ttl 30d\n",
+        "",
+        "A queue whose `result_ttl` was one day now keeps older results too, and may need 1 GiB more disk.",
+    ),
+]
 
 WHAT_TO_DO = """The last release's manual shows these. Make them work again. If users gain from the break, add an
 upgrade step to CHANGELOG.md, and quote it in BROKEN_NAMES."""
