@@ -1,8 +1,8 @@
 """The backend for Django's tasks framework. Use the dotted path of `Backend` in the TASKS setting.
 
 The outbox is a database table that holds the jobs enqueued inside a transaction until it has committed. Each job gets
-a random token, and the id of its `TaskResult` is "QUEUE-TOKEN". A job's body has `args`, `kwargs`, and, if the job
-comes from `enqueue`, `about` with the details for its `TaskResult`.
+a token with a time and a random part, and the id of its `TaskResult` is "QUEUE-TOKEN". A job's body has `args`,
+`kwargs`, and, if the job comes from `enqueue`, `about` with the details for its `TaskResult`.
 """
 
 import os
@@ -26,6 +26,8 @@ from django.utils.json import normalize_json
 
 from ...client import Job, default_client
 from ...client.connection.operations import fetch_job_message
+from ...client.jobs.dropped_results import explain_dropped
+from ...client.jobs.outcomes import NOT_KEPT
 from ...client.jobs.spec import JobSpec, with_context
 from ...client.large.stubs import read_inline, read_saved_inline
 from ...client.types.job_ids import Parent, parse_id
@@ -41,6 +43,7 @@ from ...protocol.values import unpack
 from ...protocol.wire import unpack_payload
 from .discovery import framework_task
 from .event_loop import await_in_request, can_query, in_request, run_in
+from .older_jobs import new_dated_token
 from .results import add_details, body_of, new_result, set_fields, to_datetime
 
 OPTIONS: Final = ("max_failures", "retry_delay", "retry_backoff", "retry_delay_max", "retry_jitter", "time_limit")
@@ -120,9 +123,10 @@ class Backend(BaseTaskBackend):
         self.validate_task(task)
         _check_call(task, args, kwargs)
 
-        token = outbox.new_token()
+        now_s = time.time()
+        token = new_dated_token(now_s)
         queue = task.queue_name
-        body = body_of(task, f"{queue}-{token}", normalize_json(args), normalize_json(kwargs), time.time())
+        body = body_of(task, f"{queue}-{token}", normalize_json(args), normalize_json(kwargs), now_s)
         due_s = body["about"]["run_after"]
         spec = with_context(_spec_of(task, self, {"id": token, "due": due_s}))  # This runs the `on_enqueue` hooks.
 
@@ -163,13 +167,13 @@ class Backend(BaseTaskBackend):
         if is_in_outbox:
             return Parent(f"{relay.STAND_IN}{queue}.{token}/0", None)
         if (job := relay.job_of(default_client(), queue, token)) is None:
-            raise TaskResultDoesNotExist(f"{result_id} has expired, or its transaction was rolled back")
+            raise _explain_unknown(result_id, queue)
         return Parent(job.id, job._ref.incarnation)
 
     def get_result(self, result_id: str) -> Any:
         """Return the `TaskResult` with this id, from an outbox or else from the broker.
 
-        Raise TaskResultDoesNotExist if the id is malformed or unknown.
+        Raise TaskResultDoesNotExist if the id is malformed or unknown, or if the result is no longer kept.
         """
         _, relay = _import_modules()
         queue, _, token = str(result_id).rpartition("-")
@@ -179,23 +183,29 @@ class Backend(BaseTaskBackend):
                 if (row := relay.waiting_row(alias, queue, token)) is not None:
                     call = relay.call_of(row)
                     return self._new_result(call.task, call.args, queue, result_id)
-            with suppress(NotFound):
-                if (job := relay.job_of(default_client(), queue, token)) is not None:
+            try:
+                job = relay.job_of(default_client(), queue, token)
+            except InvalidArgument as error:  # The id names a topic or a table.
+                raise TaskResultDoesNotExist(result_id) from error
+            if job is not None:
+                with suppress(NotFound):
                     return self._result_of(job, result_id)
+            raise _explain_unknown(result_id, queue)
         raise TaskResultDoesNotExist(result_id)
 
     def _result_of(self, first_job: Job, result_id: str) -> Any:
         """Return the `TaskResult` of a job that the broker has, or of its latest retry.
 
-        Raise TaskResultDoesNotExist if the result has expired.
+        Raise TaskResultDoesNotExist if the result is no longer kept.
         """
         client = default_client()
         queue = first_job.queue
         job = first_job.describe()
         while job.retried_as is not None:
             job = client.job(job.retried_as).describe()
-        if job.status == JobStatus.EXPIRED and not job.reason:  # The result has expired.
-            raise TaskResultDoesNotExist(result_id)
+        if job.status == JobStatus.EXPIRED and not job.reason:
+            reason = client._run(explain_dropped(queue)) or NOT_KEPT
+            raise TaskResultDoesNotExist(f"{result_id} is no longer kept: {reason}")
 
         # A successful job's result includes its body as "call". Otherwise get the body from the broker.
         outcome = client.job(job.id).result() if job.status == JobStatus.DONE else {}
@@ -230,6 +240,12 @@ class Backend(BaseTaskBackend):
         wrapper._queues = queues
         wrapper._shares_limit = False  # A new queue does not get this task's `max_failures`.
         return wrapper
+
+
+def _explain_unknown(result_id: str, queue: str) -> Any:
+    """Return the error for a well-formed result id whose job is neither in an outbox nor in the broker."""
+    reason = default_client()._run(explain_dropped(queue)) or NOT_KEPT
+    return TaskResultDoesNotExist(f"{result_id} is unknown: its transaction has not committed, or {reason}")
 
 
 def _fetch_large_body(queue: str, offset: int) -> Any:

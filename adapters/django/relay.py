@@ -37,6 +37,7 @@ from ...protocol.queue_options import pack_options
 from ...protocol.values import ParentValue
 from .connections import close_stale_connections, is_allowed
 from .models import OutboxJob
+from .older_jobs import find_older_job, record_if_late
 
 log = logging.getLogger("penstock")
 
@@ -131,6 +132,7 @@ def relay(row: OutboxJob) -> None:
         client.create_table(TABLE, exist_ok=True)
         job = _submit(client, row, call)
 
+    record_if_late(client, row.queue, row.token)
     # Delete the job from the outbox first. Only then does `remember` give the token's row a time to expire.
     OutboxJob.objects.using(row._state.db).filter(token=row.token).delete()
     remember(client, row.token, job, call.options.get("due"))
@@ -227,7 +229,9 @@ def job_of(client: Client, queue: str, token: str) -> Job | None:
             offset_or_id = client._run(ref.tie(find_jobs(queue, [offset_or_id])))[
                 0
             ]  # The reply has one offset or None.
-    return client._one_job(ref, offset_or_id) if isinstance(offset_or_id, int) else None
+    if isinstance(offset_or_id, int):
+        return client._one_job(ref, offset_or_id)
+    return find_older_job(client, queue, token)
 
 
 def databases() -> list[str]:

@@ -1,6 +1,7 @@
 """Tests that `test_django.py` copies into the project of docs/integrations/django.md. Django's own runner runs them."""
 
 import asyncio
+import time
 from datetime import timedelta
 from unittest import mock
 from uuid import UUID
@@ -11,13 +12,13 @@ from django.core.management import call_command
 from django.db import transaction
 from django.tasks import signals
 from django.tasks.exceptions import TaskResultDoesNotExist
-from django.test import TestCase, TransactionTestCase
+from django.test import TestCase, TransactionTestCase, tag
 from django.utils import timezone
 from shop.accounts import sign_up
 from shop.tasks import task
 
 import penstock
-from penstock.adapters.django import relay
+from penstock.adapters.django import older_jobs, relay
 from penstock.adapters.django.models import OutboxJob
 from penstock.adapters.django.testing import Broker
 
@@ -166,6 +167,115 @@ class Tests(TransactionTestCase):
         self.broker.advance("2d")
         self.broker.run_jobs()
         self.assertEqual(ran, [7, 7])
+
+
+class OlderResultTests(TransactionTestCase):
+    def setUp(self):
+        self.broker = self.enterContext(Broker())
+        self.client = self.broker.connect()
+        self.enterContext(mock.patch.object(relay, "_down_until_s", 0.0))
+        self.clock_error_s = 0
+        self.enterContext(mock.patch.object(time, "time", lambda: self.broker.now.timestamp() + self.clock_error_s))
+
+    def test_results_are_found_after_a_weekend_and_a_holiday(self):
+        values = ["direct", "x" * 5000, "y" * 3_000_000]
+        results = [record.enqueue(value) for value in values]
+        with transaction.atomic():
+            results.append(record.enqueue("outbox"))
+        results.append(record.using(run_after=self.broker.now + timedelta(days=2)).enqueue("deferred"))
+        results.append(record.enqueue(results[0].id))
+        values += ["outbox", "deferred", results[0].id]
+        dead, retried = decline.enqueue(), decline.enqueue()
+        with self.assertLogs():
+            self.broker.run_jobs(until_empty=True)
+            retry = self.client.job(retried.job_id).retry()
+            self.broker.run_jobs()
+        self.client.job(retry.id).retry()
+
+        for pause in ("3d", "21d", "60d"):
+            self.broker.advance(pause)
+            for result, value in zip(results, values, strict=True):
+                result.refresh()
+                self.assertTrue(result.return_value == [value, value], value[:10])
+            self.assertEqual(decline.get_result(dead.id).errors[0].exception_class, Declined)
+            self.assertEqual(decline.get_result(retried.id).status, "READY")
+
+    @tag("long")
+    def test_results_are_found_although_the_broker_dates_their_jobs_differently(self):
+        results = []
+        for days in (-40, -20, 0):  # Each long stop of a broker moves the dates of all earlier jobs.
+            self.clock_error_s = days * 86_400
+            for _ in range(30):
+                results.append(record.enqueue(len(results)))
+                self.broker.advance("1h")
+        self.broker.run_jobs()
+        self.broker.advance("3d")
+        self.assertEqual([record.get_result(result.id).return_value[0] for result in results], [*range(90)])
+
+    @tag("long")
+    def test_a_job_that_left_the_outbox_late_is_found_after_its_row_has_expired(self):
+        with mock.patch.object(relay, "_down_until_s", float("inf")), transaction.atomic():
+            late = record.enqueue("late")
+        with mock.patch("penstock.adapters.django.testing.sweep", return_value=0):
+            for number in range(80):
+                record.enqueue(number)
+                self.broker.advance("1h")
+        self.broker.run_jobs()
+        self.broker.advance("60d")
+        self.assertEqual(record.get_result(late.id).return_value, ["late", "late"])
+
+    def test_a_dropped_result_says_why(self):
+        self.client.create_queue("default", keep_results="1KiB")
+        direct = record.enqueue(1)
+        with transaction.atomic():
+            relayed = record.enqueue(2)
+        for _ in range(2):
+            self.broker.run_jobs()
+            self.broker.advance("3d")
+            record.enqueue(direct.id)
+        for result in (direct, relayed):
+            self.assertRaisesRegex(TaskResultDoesNotExist, "keeps only 1 KiB.*--keep-results", result.refresh)
+
+    @tag("long")
+    def test_an_unknown_id_is_searched_only_near_its_time(self):
+        for _ in range(3):
+            self.broker.advance("1d")
+            unknown = f"default-{older_jobs.new_dated_token(time.time() - 7200)}"
+            penstock.default_client().submit_many("default", range(50_000), create=True)
+            record.enqueue(0)
+        with mock.patch.object(older_jobs, "search_jobs", wraps=older_jobs.search_jobs) as search:
+            self.assertRaisesRegex(TaskResultDoesNotExist, "has not committed", record.get_result, unknown)
+        self.assertLess(search.call_count, 40)
+
+    def test_an_id_with_a_wrong_queue_or_time_is_unknown(self):
+        self.client.create_table("rows"), self.client.create_topic("news")
+        for name in ("rows", "news", "nothing"):
+            result_id = f"{name}-{older_jobs.new_dated_token(time.time())}"
+            with mock.patch.object(older_jobs.defaults, "test_clocks", []):
+                self.assertRaises(TaskResultDoesNotExist, record.get_result, result_id)
+        record.enqueue(0)
+        for seconds in (0, 5, 2**32 - 1):
+            result_id = f"default-{older_jobs.new_dated_token(seconds)}"
+            self.assertRaises(TaskResultDoesNotExist, record.get_result, result_id)
+
+    @tag("long")
+    def test_jobs_that_were_completed_together_are_found(self):
+        results = []
+        for number in range(40):
+            results.append(record.enqueue(number))
+            self.broker.advance("1h")
+        with self.client.consumer("default", prefetch=0) as consumer:
+            messages = consumer.receive_many(40, timeout=0)
+            for number, message in enumerate(messages):
+                message.complete({"return_value": number})
+        self.broker.advance("3d")
+        self.assertEqual([record.get_result(result.id).return_value for result in results], [*range(40)])
+
+    def test_an_id_without_a_time_is_found_by_its_deduplication_id(self):
+        with mock.patch("penstock.adapters.django.backend.new_dated_token", return_value="0123456789abcdef01234567"):
+            result = record.enqueue(1)
+        self.broker.run_jobs()
+        self.assertEqual(record.get_result(result.id).return_value, [1, 1])
 
 
 class RetryTests(TestCase):

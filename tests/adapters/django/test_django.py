@@ -32,7 +32,13 @@ pytestmark = [
 
 def test_the_tests_of_the_page_and_of_the_adapter_pass(project):
     project.write("shop/test_adapter.py", Path(__file__).with_name("shop_tests.py").read_text())
-    assert "Ran 11 tests" in project.run(*MANAGE, "test").stderr
+    assert "Ran 15 tests" in project.run(*MANAGE, "test", "--exclude-tag", "long").stderr
+
+
+@pytest.mark.long
+def test_older_results_are_found_in_unusual_queues(project):
+    project.write("shop/test_adapter.py", Path(__file__).with_name("shop_tests.py").read_text())
+    assert "Ran 4 tests" in project.run(*MANAGE, "test", "--tag", "long").stderr
 
 
 def test_the_pool_runs_the_mail_and_the_nightly_job_of_the_page_and_reloads(project):
