@@ -249,6 +249,7 @@ def _print_results(jobs: JobArray, options: Options) -> int:
     code = OK
     reported_ids = set[str]()  # The jobs whose errors have been printed as the cause of a cancellation.
     has_pickles = False  # Only the first pickled result gets a warning.
+    has_explained_gone = False  # Only the first outcome that is no longer kept gets the reason.
     for outcome in outcomes_of(jobs):
         error: PenstockError | None = outcome.error
         try:
@@ -263,6 +264,9 @@ def _print_results(jobs: JobArray, options: Options) -> int:
         code = code or exit_code(error)
         if options.json or isinstance(error, TooLarge):
             print_error(error, options.json)
+        elif outcome._is_gone and not has_explained_gone:
+            print_error(error, as_json=False)
+            has_explained_gone = True
         else:
             output.print_note(f"error: {error.message}")
             print_first_error(outcome, reported_ids)

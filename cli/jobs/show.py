@@ -42,9 +42,10 @@ POLL_INTERVAL_S = 0.5  # Seconds between reads of a running job's log.
 
 def show_job(job: Job, options: Options) -> None:
     """Print a job's properties, its history and the end of its log. With --json, print them as one object."""
-    from ...client.types.job_details import mask_environment  # Imported late to keep startup fast.
+    from ...client.jobs.explaining import describe_with_cause  # Imported late to keep startup fast.
+    from ...client.types.job_details import mask_environment
 
-    details = job.describe()
+    details = job._run(describe_with_cause(job.queue, job.offset))
     details = replace(details, arguments=mask_environment(details.task, details.arguments))
     if options.json:
         output.print_json(details)
@@ -83,6 +84,8 @@ def show_log(job: Job, count: int | None, follow: bool, options: Options) -> Non
     """
     deadline = None if options.timeout is None else monotonic() + options.timeout
     details = job.describe()
+    if details.status == "expired" and not details.reason:  # The log went with the outcome.
+        output.print_note(f"job {job.id} has no log: {job.explain()[0].text}")
 
     # Lines are numbered from the start of the log. The broker keeps only the latest lines, and `dropped` counts the
     # lines it discarded.

@@ -1,9 +1,11 @@
-"""Adds to the broker's explanation of a job what only its body shows: the Python that has pickled a call."""
+"""Adds to the broker's explanation of a job which Python has pickled its call, and why its outcome is gone."""
 
 from contextlib import suppress
+from dataclasses import replace
 
 from ...common.errors import InvalidArgument, ProtocolError
 from ...protocol.headers import PICKLED, without_suffix
+from ...protocol.job_status import JobStatus
 from ...protocol.pythons import format_python
 from ...protocol.values import unpack
 from ...protocol.wire import unpack_payload
@@ -12,8 +14,13 @@ from ..connection.steps import Steps
 from ..large.stubs import read_inline
 from ..session.request import Request
 from ..types.info import Reason
+from ..types.job_details import JobDetails
+from .dropped_results import explain_dropped
 from .functions import read_appendix
 from .idle import NO_CONSUMER
+from .outcomes import NOT_KEPT
+
+_GONE = Reason("ended", "it has ended: expired")  # A job whose `ttl` ran out has a reason after its status.
 
 
 def explain_job(queue: str, offset: int) -> Steps[list[Reason]]:
@@ -24,7 +31,22 @@ def explain_job(queue: str, offset: int) -> Steps[list[Reason]]:
             python = format_python(tag)
             text = f"{reason.text}; it was pickled by {python}, so a pool on another version of Python fails it"
             reasons[index] = Reason(reason.code, text)
+        elif reason == _GONE:
+            reasons[index] = Reason(reason.code, (yield from _explain_gone(queue)))
     return reasons
+
+
+def describe_with_cause(queue: str, offset: int) -> Steps[JobDetails]:
+    """Return a job's details for display. If its outcome is no longer kept, `reason` says why."""
+    details = yield from operations.describe_job(queue, offset)
+    if details.status == JobStatus.EXPIRED and not details.reason:
+        return replace(details, reason=(yield from _explain_gone(queue)))
+    return details
+
+
+def _explain_gone(queue: str) -> Steps[str]:
+    cause = (yield from explain_dropped(queue)) or NOT_KEPT
+    return f"it has ended, and its outcome is no longer kept: {cause}"
 
 
 def _read_python(queue: str, offset: int) -> Steps[str | None]:

@@ -6,6 +6,7 @@ from typing import Any, NamedTuple
 
 from starlette.datastructures import FormData
 
+from ....client.jobs.explaining import describe_with_cause
 from ....client.jobs.result_cells import flatten_result
 from ....client.types.job_details import JobDetails, mask_environment
 from ....common.errors import InvalidArgument, NotFound, PenstockError, PermissionDenied
@@ -33,7 +34,7 @@ class Step(NamedTuple):
 async def job(view: View, queue: str, offset: int) -> dict[str, Any]:
     """Return the template values for a job's page: its arguments, history and result, and why it is waiting."""
     handle = view.client.job(f"{queue}/{offset}")
-    details = await handle.describe()
+    details = await view.client._run(describe_with_cause(queue, offset))
     is_finished = details.status not in UNFINISHED
     # `fetch_once` keeps its answer while the page is open, so refreshes do not ask the broker again.
     result = (
@@ -77,7 +78,7 @@ async def job(view: View, queue: str, offset: int) -> dict[str, Any]:
 
 
 async def _format_result(handle: Any, details: JobDetails) -> str:
-    """Return the job's result as text, or a message if the result is too large or has expired."""
+    """Return the job's result as text, or a message if the result is too large or is gone."""
     try:
         await handle.wait(0)  # The job has finished, so this only fetches its outcome.
         size = len(handle.outcome.data or b"")
@@ -90,8 +91,8 @@ async def _format_result(handle: Any, details: JobDetails) -> str:
         if any(value is not ... for value in parts.values()):
             return "\n".join(f"{key}: {'(an object)' if value is ... else repr(value)}" for key, value in parts.items())
         return value_text(result)
-    except PenstockError as error:  # The result has expired.
-        return error.message
+    except PenstockError as error:  # The result was dropped a moment ago.
+        return str(error)
 
 
 async def _find_first_error(handle: Any) -> dict[str, Any] | None:

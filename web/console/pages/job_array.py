@@ -17,7 +17,8 @@ from fastapi import Request
 from fastapi.responses import Response, StreamingResponse
 from starlette.datastructures import FormData
 
-from ....client.jobs.array_reading import count_by_status
+from ....client.jobs.array_reading import count_by_status, fetch_ranges
+from ....client.jobs.dropped_results import explain_dropped
 from ....client.jobs.job_table import APPENDED, columns_of
 from ....client.jobs.keeping import describe_missing_results
 from ....client.jobs.summaries import BLOCK, Neighbours, job_parts, job_status_runs
@@ -80,6 +81,7 @@ async def job_array(view: View, queue: str, parts: str) -> dict[str, Any]:
     # Count the jobs that have no result, by status.
     counts = grid.counts
     missing = {status: count for status, count in counts.items() if count and status not in (JobStatus.DONE, RETRIED)}
+    why_gone = await _explain_gone(view, queue, grid.spans) if counts[JobStatus.EXPIRED] else None
     has_retries = bool(_list_retries(study) or counts[RETRIED])
     command = f"penstock job result {shlex.quote(id)}{' --latest' if has_retries else ''} --csv study.csv"
     is_from_executor = study is not None and study.summary.is_from_executor
@@ -92,7 +94,7 @@ async def job_array(view: View, queue: str, parts: str) -> dict[str, Any]:
         "squares": grid.squares,
         "has_durations": has_durations,
         "counts": counts,
-        "missing": describe_missing_results(view.client._connection, queue, missing, grid.total),
+        "missing": describe_missing_results(view.client._connection, queue, missing, grid.total, why_gone),
         "dead": counts[JobStatus.DEAD],
         "retried": has_retries,
         "csv_command": adapt_suggested_commands(command) if is_from_executor else "",
@@ -102,6 +104,17 @@ async def job_array(view: View, queue: str, parts: str) -> dict[str, Any]:
         "failed": grid.dead_rows,
         "last": _find_last_offset(grid.spans),
     }
+
+
+async def _explain_gone(view: View, queue: str, spans: Sequence[Span]) -> str | None:
+    """Return why some of these jobs have no outcome, or None if the expired ones have only outlived their `ttl`."""
+
+    async def fetch() -> str | None:
+        ranges = await view.client._run(fetch_ranges(queue, spans))
+        is_any_gone = any(status == JobStatus.EXPIRED and not is_kept for _, _, status, is_kept in ranges)
+        return await view.client._run(explain_dropped(queue)) if is_any_gone else None
+
+    return await view.fetch_once("gone", fetch)
 
 
 def _find_last_offset(spans: Sequence[Span]) -> int:
