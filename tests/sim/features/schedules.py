@@ -7,8 +7,9 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
 from penstock.client.session.request import Request
-from penstock.peers.commands import AddSchedule, Create, FireSchedule, Noop
+from penstock.peers.commands import AddSchedule, Create, FireSchedule, Noop, SetProtocol
 from penstock.protocol.finished_times import FinishedTimes
+from penstock.protocol.version import KEEPING_PROTOCOL
 from penstock.protocol.wire import pack_payload
 
 from ..consumers import LATER_MS, REFUSALS, Asker, LeaseConsumer
@@ -147,14 +148,22 @@ def judge(ledger: Ledger) -> Iterator[str]:
             yield from _none_missed(ledger, name, first_ms[name], made)
 
 
+def _starts_records(command: Any) -> bool:
+    return isinstance(command, SetProtocol) and command.protocol >= KEEPING_PROTOCOL
+
+
 def _check_finished_times(ledger: Ledger) -> Iterator[str]:
     headers = {offset: deliveries[0].headers for offset, deliveries in ledger.given(TICKS).items()}
+    upgrades = [entry.index for entry in ledger.entries if _starts_records(entry.command)]
+    # A schedule that is older than the upgrade says so, and need not know the jobs that were acked before it.
+    acked_early = {offset for offset, acks in ledger.settled(TICKS).items() if upgrades and acks[0].index < upgrades[0]}
     for name, acked, record in ledger.finished_times:
+        required = acked - acked_early if record.started_ms else acked
         dues = {offset: job["penstock-due"] for offset, job in headers.items() if job["penstock-schedule"] == name}
         recorded = {
             at_ms for first_ms, last_ms, step_ms in record.runs for at_ms in range(first_ms, last_ms + 1, step_ms)
         }
-        if lacking := {dues[offset] for offset in acked & dues.keys()} - recorded:
+        if lacking := {dues[offset] for offset in required & dues.keys()} - recorded:
             yield f"{name} has forgotten that {min(lacking)} has finished"
         if invented := recorded - {*dues.values()}:
             yield f"{name} takes {min(invented)} for finished, although nobody has received its job"
