@@ -30,6 +30,10 @@ def fill(client: Any, endpoint: str, token: str | None, has_checkpoint: bool) ->
         if penstock.__version__ not in ("0.4.0", "0.5.0", "0.6.0"):
             started_jobs.fill(client)
             studies.drain_pool(client)
+    if "keep_results" in vars(penstock.QueueInfo):  # since 0.11.0
+        from . import older_results
+
+        older_results.fill(client)
     content.fill(client)
     if has_checkpoint:
         client.snapshot_node()

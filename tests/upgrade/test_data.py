@@ -18,9 +18,9 @@ from penstock.cli.files.records import Importer
 from penstock.cli.local.private_daemon import PrivateDaemon
 from penstock.client.connection.operations import ask
 
-from . import arrays, content, keep, large_values, long_life, old_client, reading
+from . import arrays, content, keep, large_values, long_life, old_client, older_results, reading
 from .keep import Kept, unpack
-from .old_release import EIGHTH, FIFTH, NINTH, PREVIEW, RELEASES, SEVENTH, SIXTH, TENTH
+from .old_release import EIGHTH, FIFTH, NEXT, NINTH, PREVIEW, RELEASES, SEVENTH, SIXTH, TENTH
 
 pytestmark = pytest.mark.slow
 ACKED = (
@@ -28,7 +28,7 @@ ACKED = (
     "status by itself",
     "result",
 )  # of acked jobs: releases called them expired as long as the log had them
-FOLDERS = [(version, how) for version in RELEASES for how in keep.FOLDERS]
+FOLDERS = [(version, how) for version in (*RELEASES, NEXT) for how in keep.FOLDERS]
 
 
 @pytest.fixture(params=FOLDERS, ids="-".join)
@@ -52,7 +52,7 @@ def daemon(kept: Kept, tmp_path: Path) -> Iterator[PrivateDaemon]:
 
 @pytest.mark.long_except(
     "preview-stopped", "0.1.0-logged", "0.2.0-stopped", "0.3.0-killed", "0.4.0-logged", "0.5.0-killed", "0.6.0-logged",
-    "0.7.0-logged", "0.8.0-killed", "0.9.0-stopped", "0.10.0-logged",
+    "0.7.0-logged", "0.8.0-killed", "0.9.0-stopped", "0.10.0-logged", "0.11.0-killed",
 )  # fmt: skip
 def test_everything_is_there_and_work_goes_on(kept: Kept, daemon: PrivateDaemon) -> None:
     assert "\n".join(differences(kept, read(kept, daemon))) == ""
@@ -116,6 +116,13 @@ def test_a_drained_pool_stays_drained_until_it_is_resumed(kept, daemon):
         assert client._run(ask("pool_resume", pool="earlier"))["queues"] == ("scaled",)
         with pytest.raises(penstock.NotFound, match="nothing is drained"):
             client._run(ask("pool_resume", pool="earlier"))
+
+
+@pytest.mark.long_except("0.11.0-logged")
+@pytest.mark.parametrize("kept", [(NEXT, how) for how in keep.FOLDERS], ids="-".join, indirect=True)
+def test_older_results_stay_and_dropped_ones_say_why(kept, daemon):
+    with client_of(kept, daemon) as client:
+        older_results.check(client)
 
 
 def test_rule_31_sessions_still_know_their_answers(kept: Kept, tmp_path: Path) -> None:
