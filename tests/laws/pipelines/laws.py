@@ -80,8 +80,15 @@ def repaired(run):
         yield f"{name} stays {run.outcomes[name].status}: {run.refusal or run.outcomes[name].reason}"
 
 
+def kept(run):
+    """Under default settings, time deletes no result."""
+    for name in () if run.plan.event in ("purge", "forget") else run.done:
+        if run.outcomes[name].status == "expired":
+            yield f"the result of {name} is gone"
+
+
 def clean(run):
-    """Without dead letters, and after `forget` or `result_ttl`, no job is stored."""
+    """Without dead letters, and after `forget`, `result_ttl` or `keep_results`, no job is stored."""
     for queue in QUEUES:
         if counts := +Counter(run.client.count_jobs(queue)):
             yield f"{queue} keeps {dict(counts)}"

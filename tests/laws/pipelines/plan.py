@@ -12,6 +12,7 @@ CHOICES = {
     "repair": ("last", "last", "dead_first", "stages", "queues", "too_early"),
     "unique": ("", "", "", "once", "id"),
     "weekend": (False, True),  # Three days pass before the repair.
+    "keeping": ("", "ttl", "size"),  # Results stay by default. Otherwise they go after a day, for their age or size.
     "inner": ("",),  # The second stage submits further jobs, and usually waits for them.
     "via": ("tasks",),
 }
@@ -68,6 +69,7 @@ class Plan:
     repair: str
     unique: str
     weekend: bool
+    keeping: str
     inner: str
     via: str
     graph: tuple[Step, ...]

@@ -49,18 +49,27 @@ class Run:
             (self.directory / f"broken-{name}").touch()
         for queue in tasks.QUEUES if self.plan.event in ("redo", "cancel") else ():
             self.client.configure(queue, max_kept_arguments="4MiB")  # These events run finished jobs again.
+        for queue in tasks.QUEUES if self.plan.keeping else ():
+            self.client.configure(
+                queue, **{"ttl": {"result_ttl": "1d"}, "size": {"keep_results": 1}}[self.plan.keeping]
+            )
         try:
             self._submit()
             self._let_event_happen()
             self._check(laws.values, laws.causes, laws.keys, laws.order, laws.due, laws.bounded)
             if self.done != self.steps.keys() or self.plan.event == "redo":
                 self._fix_and_repair()
+            if self.plan.weekend and not self.plan.keeping:
+                self.site.broker.advance("21d")
+                self._check(laws.values, laws.kept)
         except TimeoutError as error:
             self.violations["ends"] = [str(error)]
         for queue in tasks.QUEUES:
             self.client.jobs(queue).cancel()
             with suppress(penstock.NotFound):  # No job has died.
                 self.client.purge(f"{queue}.dead")
+        for queue in () if self.plan.keeping else tasks.QUEUES:
+            self.client.jobs(queue).forget()
         self.site.tidy(lambda: not any(laws.clean(self)))
         return self.violations | ({"clean": found} if (found := [*laws.clean(self)]) else {})
 
