@@ -199,8 +199,10 @@ def change_options(options: Options, changes: Mapping[str, Any], unset: Collecti
     """
     options = options._replace(**changes)
     is_size_given = KEEP_RESULTS in changes and KEEP_RESULTS not in unset
-    if is_size_given or "result_ttl_ms" not in changes:
+    if is_size_given or changes.keys().isdisjoint((KEEP_RESULTS, "result_ttl_ms")):
         return options
+    if "result_ttl_ms" not in changes:  # Only `keep_results` is unset.
+        return options._replace(keep_results=imply_keep_results(options.result_ttl_ms))
     if "result_ttl_ms" in unset:
         return options._replace(keep_results=options.keep_results or OPTIONS[KEEP_RESULTS].default)
     return options._replace(keep_results=None)
@@ -210,6 +212,16 @@ def imply_keep_results(result_ttl_ms: int | None) -> int | None:
     """Return the `keep_results` of a queue that was stored without it. Only the default TTL counts as not set."""
     size: int = OPTIONS[KEEP_RESULTS].default
     return size if result_ttl_ms in (None, OPTIONS["result_ttl_ms"].default) else None
+
+
+def lacks_declared_ttl(stored: Mapping[str, Any], declared: Mapping[str, Any]) -> bool:
+    """Return whether a declaration asks for deletion after the default TTL, but the queue treats that TTL as not set.
+
+    Until 0.10.0, a queue did not store the difference. The declaration must be applied, or results would stay.
+    """
+    defaults = {name: OPTIONS[name].default for name in ("result_ttl_ms", KEEP_RESULTS)}
+    is_declared = declared.get("result_ttl_ms") == defaults["result_ttl_ms"] and KEEP_RESULTS not in declared
+    return is_declared and all(stored.get(name) == value for name, value in defaults.items())
 
 
 def omit_implied(options: Mapping[str, Any]) -> dict[str, Any]:

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 
 from ...common.errors import PenstockError
 from ...peers import commands as cmd
-from ...protocol.queue_options import KEEP_RESULTS, OPTIONS, TABLE, is_same, option_text
+from ...protocol.queue_options import KEEP_RESULTS, OPTIONS, TABLE, is_same, lacks_declared_ttl, option_text
 from ...protocol.version import KEEPING_PROTOCOL
 from ..queues.queue import Queue
 from .limit_checks import CREATION_CHECKS
@@ -20,12 +20,12 @@ class DeclaredQueues:
     def __init__(self, commands: Sequence[cmd.Create] = (), needs_users: bool = False) -> None:
         self._commands = commands
         self._needs_users = needs_users
-        self.term = 0  # The term of the latest comparison.
+        self.compared = (0, 0)  # The term and the protocol of the latest comparison.
 
     def create_missing(self, context: TurnContext) -> None:
         """Create the declared queues and topics that do not exist, and log a warning for those that differ.
 
-        If the broker is not ready for this yet, `term` stays unchanged, so that the caller tries again.
+        If the broker is not ready for this yet, `compared` stays unchanged, so that the caller tries again.
         """
         state = context.state
         # Some options need users, which a new broker has after a moment.
@@ -34,12 +34,14 @@ class DeclaredQueues:
         if state.protocol < KEEPING_PROTOCOL and any(KEEP_RESULTS in declared.options for declared in self._commands):
             return
 
-        self.term = context.raft.term
+        self.compared = (context.raft.term, state.protocol)
         for declared in self._commands:
             queue = state.queues.get(declared.name)
             if queue is None and declared.name not in state.tables:
                 _create(context, declared)
             elif queue is not None and queue.kind == declared.kind:
+                if state.protocol >= KEEPING_PROTOCOL and lacks_declared_ttl(queue.options._asdict(), declared.options):
+                    context.propose(0, 0, cmd.Configure(queue.name, {"result_ttl_ms": queue.options.result_ttl_ms}))
                 _warn_if_different(queue, declared)
             else:
                 logger.warning(

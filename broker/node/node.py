@@ -54,7 +54,7 @@ from .flush_overlap import FlushOverlap
 from .housekeeping import RESUME_MS, Housekeeping
 from .internal_errors import InternalErrors
 from .log_time import LogTime
-from .older_results import is_disk_short
+from .older_results import check_disk_short
 from .outbox import Message, Outbox
 from .request_handler import RequestHandler
 from .slow_commits import SlowCommits
@@ -171,7 +171,7 @@ class Node:
         self.context = TurnContext(applier, self.raft, disk, limits, surroundings, self.counters, self.errors, log_ms)
         schedule_runner = ScheduleRunner(state_machine.state, self.calendar, limits.schedule_rate)
         self.housekeeping = Housekeeping(
-            state_machine.state, schedule_runner, log_ms, partial(is_disk_short, self.context)
+            state_machine.state, schedule_runner, log_ms, partial(check_disk_short, self.context)
         )
 
         connections = ClientConnections(
@@ -376,7 +376,8 @@ class Node:
         if may_propose and self.first_user is not None:
             # Create the admin user before handling requests, so that no request is served without authentication.
             self._add_first_user(self.first_user)
-        if may_propose and self.declared.term != self._primary_term and context.state.protocol >= OLDEST_PROTOCOL:
+        protocol = context.state.protocol
+        if may_propose and self.declared.compared != (self._primary_term, protocol) and protocol >= OLDEST_PROTOCOL:
             # Once per term, create the queues that the configuration declares.
             self.declared.create_missing(context)
 

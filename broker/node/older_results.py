@@ -20,12 +20,19 @@ SHORT_RATIO: Final = 4  # Below that, a disk is short if the broker's data is th
 SPARED_BYTES: Final = 1 << 20  # A short disk leaves each queue this much, since dropping it would gain too little.
 
 
-def is_disk_short(context: TurnContext) -> bool:
-    """Return whether this node, or another node that publishing waits for, is running out of space."""
+def check_disk_short(context: TurnContext) -> bool:
+    """Return whether this node, or another node that publishing waits for, is running out of space.
+
+    That includes a request which was refused since the last call, unless it would not fit into an empty broker either.
+    """
+    refused_bytes = context.refused_bytes
+    context.refused_bytes = 0
     usage = context.disk.usage()
     cluster = context.cluster_room
     other_nodes = set(context.raft.members.voters) - cluster.passed_over - {context.raft.node}
     room_bytes: int = min([usage["room_bytes"], *(cluster.reported.get(node, SHORT_BYTES) for node in other_nodes)])
+    if room_bytes < refused_bytes < room_bytes + usage["used_bytes"]:
+        return True
     return room_bytes < SHORT_BYTES and SHORT_RATIO * room_bytes < usage["used_bytes"]
 
 

@@ -187,6 +187,7 @@ class TurnContext:
         self.last_deliveries: list[Delivery] = []
 
         self.full = False  # Whether a publish was refused in this loop iteration because storage is full.
+        self.refused_bytes = 0  # The size of the last request that was refused for it, until the next retention scan.
         self.cluster_room = ClusterRoom(raft)
         self.room_bytes = 1 << 62  # An estimate of how many bytes can still be published.
         self.overdrawn_bytes = 0  # The bytes that were accepted although storage is full. See `full_storage.py`.
@@ -292,6 +293,7 @@ class TurnContext:
 
         if size > self.room_bytes:
             self.full = True
+            self.refused_bytes = size
             node_suffix = f" of node {self.full_node}" if self.raft.peers else ""
             raise StorageFull(
                 f"the storage{node_suffix} is 90 % full: nothing is published until there is room again",

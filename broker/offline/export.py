@@ -52,7 +52,7 @@ from ..tables.table import ONCE
 from .backup import back_up
 
 type Record = dict[str, Any]
-FORMAT: Final = 4
+FORMAT: Final = 5
 CACHE_BYTES: Final = 32 << 20
 # Stored message properties that are left out of the exported `options`, because the export has them in another form.
 OMITTED_PROPERTIES: Final = ("ids", "expires_ms", "after", "on_failure", SAVED_VALUES, INCARNATIONS)

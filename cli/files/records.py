@@ -37,7 +37,7 @@ from .stored import Line, Record, body_of, build_restore_requests, headers_of
 if TYPE_CHECKING:
     from ...client import Client
 
-FORMATS: Final = (1, 2, 3, 4)
+FORMATS: Final = (1, 2, 3, 4, 5)
 QUEUE_RECORD_TYPES: Final = ("message", "ended", "end_of", "acked", "history", "saved", "id", "group")
 OTHER_RECORD_TYPES: Final = ("task", "watch", "notice", "pool")
 # The record types of an export that `penstock import` counts, and the names under which it prints the counts.

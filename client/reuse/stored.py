@@ -317,10 +317,13 @@ class StoredResults:
         retention_ms, name = min((options.get(f"{name}_ms", reuse_ms), name) for name in ("result_ttl", "unique"))
         if retention_ms < reuse_ms < ANY_AGE_MS:
             reuse_text = duration_text(reuse_ms)
+            # On its own, --result-ttl would delete the results at that age.
+            size_flag = f" --keep-results {size}" if (size := options.get("keep_results")) else ""
             log.warning(
                 "reuse is %s, but the %s of the queue %s is %s, so older results are computed again: "
-                "penstock queue configure %s --result-ttl %s --unique %s",
+                "penstock queue configure %s --result-ttl %s --unique %s%s",
                 reuse_text, name, self.queue, duration_text(retention_ms), self.queue, reuse_text, reuse_text,
+                size_flag,
             )  # fmt: skip
 
 

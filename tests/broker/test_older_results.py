@@ -143,6 +143,19 @@ def test_a_short_disk_takes_older_results_only_until_it_has_room(world, monkeypa
     assert Client(world, "bob").do("describe", name="jobs").ok["dropped_results"]["cause"] == "disk"
 
 
+@pytest.mark.parametrize(("size", "survivors"), [(500 * KIB, [*range(2, 8)]), (1500 * KIB, [*range(8)])])
+def test_a_refused_publish_takes_older_results_unless_it_can_never_fit(world, monkeypatch, size, survivors):
+    monkeypatch.setattr(older_results, "SPARED_BYTES", 0)
+    ana = create(world)
+    for _ in range(8):
+        run(world, ana, result=bytes(100 * KIB))
+    world.node.context.disk.room = 400 * KIB
+    pass_days(world, 2)
+    assert ana.append("jobs", bytes(size)).status == "StorageFull"
+    world.advance(3 * SCAN_MS)
+    assert kept(world) == survivors
+
+
 def test_setting_the_ttl_turns_the_size_off_and_unsetting_it_turns_it_on(world):
     ana = create(world)
 
@@ -155,6 +168,8 @@ def test_setting_the_ttl_turns_the_size_off_and_unsetting_it_turns_it_on(world):
 
     assert configure({"max_failures": 3}) == GIB
     assert configure({"result_ttl_ms": 7 * DAY_MS, "keep_results": GIB}) == GIB
+    assert configure({}, ["keep_results"]) is None
+    assert configure({"keep_results": GIB}) == GIB
     assert configure({"result_ttl_ms": 7 * DAY_MS}, ["keep_results"]) is None
     assert configure({}, ["result_ttl_ms"]) == GIB
     assert configure({"result_ttl_ms": DAY_MS}) is None

@@ -43,8 +43,7 @@ def test_three_million_jobs_in_a_month_reach_a_plateau(tmp_path):
     counts = ana.do("job_counts", queue="jobs").ok
     store.close()
 
-    print(counts, "MiB of disk and memory on each day:", sizes)
     (middle_disk, middle_memory), (last_disk, last_memory) = sizes[DAYS // 2], sizes[-1]
     assert (1 << 20) - 2 * ARRAY_JOBS < counts["counts"]["done"] <= (1 << 20) + 2 * ARRAY_JOBS
-    assert last_disk <= 1.1 * middle_disk
-    assert last_memory <= 1.1 * middle_memory
+    assert last_disk <= 1.1 * middle_disk, sizes
+    assert last_memory <= 1.1 * middle_memory, sizes

@@ -211,3 +211,13 @@ def test_an_export_keeps_which_rule_each_queue_has(shell):
         shell.ok("import", "--endpoint", target.endpoint, stdin=shell.ok("export", str(source.data)))
         with penstock.connect(target.endpoint) as client:
             assert [client.describe(name).keep_results for name in rules] == [1 << 30, None, None, 1 << 30]
+
+
+@pytest.mark.slow
+def test_a_declared_ttl_of_one_day_deletes_although_the_queue_exists(tmp_path):
+    with PrivateDaemon(folder=tmp_path) as daemon, penstock.connect(daemon.endpoint) as client:
+        client.create_queue("in_code"), client.create_queue("in_file"), client.create_queue("other")
+    settings = '[queues.in_file]\nresult_ttl = "1d"\n[queues.other]\n'
+    with PrivateDaemon(settings, tmp_path) as daemon, penstock.connect(daemon.endpoint) as client:
+        assert client.create_queue("in_code", result_ttl="1d", exist_ok=True).keep_results is None
+        assert [client.describe(name).keep_results for name in ("in_file", "other")] == [None, 1 << 30]
