@@ -200,7 +200,9 @@ class _OptionAttribute[T]:
         self.__doc__ = OPTIONS[name].help
 
     def __get__(self, info: Any, owner: type) -> T:
-        value: T = info.options.get(self._name, OPTIONS[self._name].default)  # An old pickle may lack the option.
+        # An old pickle may lack the option. A broker that lacks `keep_results` keeps no older results.
+        default = None if self._name == "keep_results" else OPTIONS[self._name].default
+        value: T = info.options.get(self._name, default)
         return value
 
 
@@ -299,17 +301,12 @@ class QueueInfo(Info):
     rate = _OptionAttribute[tuple[int, int] | None]()
     max_leased = _OptionAttribute[int | None]()
     result_ttl_ms = _OptionAttribute[int]()
+    keep_results = _OptionAttribute[int | None]()
     unique_ms = _OptionAttribute[int]()
     max_kept_arguments = _OptionAttribute[int]()
     result_queue = _OptionAttribute[str | None]()
     fair_by = _OptionAttribute[str | None]()
     max_leased_per_tenant = _OptionAttribute[int | None]()
-
-    @property
-    def keep_results(self) -> int | None:
-        """The size up to which outcomes stay beyond `result_ttl`, or `None` if they do not."""
-        size: int | None = self.options.get("keep_results")  # A broker of 0.10.0 lacks the option.
-        return size
 
     @property
     def fullness(self) -> float | None:
