@@ -16,7 +16,8 @@ grace header-line high host-timeout idle if-exists interval jobs jobs-per-proces
 lines log log-level low manager max-bytes max-dead
 max-failures max-kept-arguments max-leased max-leased-per-tenant max-message
 max-messages max-nodes max-rows max-value memory memory-per-process messages min-nodes missed name nodes number
-older-than on-failure ordered-by overflow parent-pid priority ranks rate result-ttl retention retention-bytes
+older-than on-failure ordered-by overflow parent-pid priority ranks rate result-ttl
+keep-results retention retention-bytes
 retention-messages retry-backoff retry-delay retry-delay-max retry-jitter root-path rounds save seconds seeds size
 sort start state-dir tab tenant time time-limit timeout trace-url ttl tz unique user version wait waiting
 context data folder from queue since table until
