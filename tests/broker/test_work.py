@@ -125,6 +125,8 @@ class Town(Office):
         """Of all operations, requested by this client."""
         ops = [op for op in OPERATIONS if op not in LEFT_OUT]
         found: dict[str, Cost] = {}
+        # A checkpoint and the thinning after it have limits of their own, and must not fall into an operation's turn.
+        self.node.checkpoint_policy.is_due = lambda *args: False
         for op in sorted(ops, key=lambda op: LAST.index(op) if op in LAST else -1):
             right, payload, _ = CATALOGUE.get(op, ({}, None, {}))
             args = right | ARGS.get(op, {}) | self._lease(client, op)
