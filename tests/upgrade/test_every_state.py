@@ -41,7 +41,7 @@ NOT_DATA = {
     "leases shared_leases holds bound bound_queues sessions addresses disks parent_ends references skipped last_event "
     "job_figures changes stopping touched_queues unsaved_queues touched_tables touched_sessions unseen_queues events "
     "groups_to_wake queues_with_ended_jobs rows_to_wake timers work children sizes_cache unmeasured "
-    "term_ms firsts_of_term",
+    "term_ms firsts_of_term uncounted_bytes",
     "queue": "store id deleted rate_limiter clock bytes dropped holes has_properties totals_at_load next_group_id",
 }
 # The fields that an export lacks, by the first word of their object's name. The page on the format lists them.
