@@ -27,7 +27,7 @@ def full_session(fields: Fields) -> Fields:
     """Add defaults for the fields that a stored session may lack.
 
     The preview release stored neither `is_silent` nor request checksums; an unknown checksum becomes 0. Every release
-    omits the user if there is none.
+    omits the user if there is none, and the rights unless they are recorded.
     """
     id, secret, client, last, answers, calls, cancelled, *optional = fields
     return (
@@ -35,8 +35,8 @@ def full_session(fields: Fields) -> Fields:
         # `crc` is a list with the checksum, or an empty list in an old row.
         [(sequence, answer, *(crc or (0,))) for sequence, answer, *crc in answers],
         [(sequence, (answer, queue, *(crc or (0,)))) for sequence, (answer, queue, *crc) in calls],
-        # The two optional fields are `is_silent` and the user id.
-        cancelled, *_fill_defaults(optional, False, 0),
+        # The optional fields are `is_silent`, the user id and the rights.
+        cancelled, *_fill_defaults(optional, False, 0, ""),
     )  # fmt: skip
 
 

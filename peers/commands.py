@@ -33,6 +33,7 @@ class OpenSession(NamedTuple):
     client: str
     sequence: int  # The sequence number of the `hello` request, or 0 if it had no positive number.
     user: int = 0  # The user's id, or 0 if the broker has no users or the client uses a node's key.
+    rights: str = ""  # OF_SCOPE if the user's key is narrow, and otherwise OF_USER. From protocol 8 on.
 
 
 class EndSession(NamedTuple):
@@ -499,6 +500,7 @@ class AddSchedule(NamedTuple):
     properties: dict[str, Any] | None  # The job's options, such as its priority, as in AppendMessages.
     keys: tuple[str | None, ...] | None = None
     kinds: JobKinds = ()
+    is_narrow: bool = False  # Whether the jobs get only the rights of a narrow token. From protocol 8 on.
 
     @property
     def job(self) -> AppendMessages:
@@ -769,7 +771,7 @@ class Restore(NamedTuple):
     total: int  # The number of bodies in the payload.
     plain: bool  # Whether the payload has no headers.
     # The arguments `runs`, `attempts`, `kept` and `acked` of the operation. This is empty before protocol 5.
-    # From protocol 6 on, the queue's incarnation may follow.
+    # From protocol 6 on, the queue's incarnation may follow, and from protocol 8 on the argument `admins` after it.
     details: tuple[Any, ...] = ()
 
 
@@ -926,5 +928,6 @@ WITH_LATE_FIELD = frozenset(
     CODES[kind]
     for kind in (
         Complete, Nack, Reject, Release, Progress, Pull, NotePool, Restore, Create, CreateBound, Configure, ForgetJobs,
+        OpenSession, AddSchedule,
     )
 )  # fmt: skip

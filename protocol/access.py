@@ -35,6 +35,10 @@ TOKEN: Final = "token"  # A key for programs, which may be restricted to a scope
 KINDS_OF_KEYS = (PASSWORD, LOGIN, TOKEN)
 NODE: Final = "node"  # The key of a broker node, which may do everything. These keys are not stored with the users.
 KEY_BYTES = 32
+# The rights of the key with which a job was submitted.
+OF_ADMIN: Final = "admin"  # All rights of an admin.
+OF_USER: Final = "user"  # All rights of a user who is not an admin.
+OF_SCOPE: Final = "scope"  # The rights of a narrow token, whose scope lacks `admin`, or rights that are in doubt.
 SCOPE_WORDS: Final = "this token is only for"
 
 

@@ -16,6 +16,8 @@ from ...protocol.access import (
     ISSUE,
     KEY_BYTES,
     LOGIN,
+    OF_SCOPE,
+    OF_USER,
     PASSWORD,
     PUSH,
     RIGHTS,
@@ -25,10 +27,12 @@ from ...protocol.access import (
     rights_on,
 )
 from ...protocol.refusal_texts import describe_missing
-from ...protocol.version import RIGHTS_PROTOCOL, TASKS_PROTOCOL
+from ...protocol.version import KEEPING_PROTOCOL, RIGHTS_PROTOCOL, TASKS_PROTOCOL
 from ..state.access import NODE_USER, AccessTable, Key, User
+from ..state.schedules import Schedule
 from ..state.sessions import Body
 from ..state.state import State
+from ..state.submitter_rights import judge_schedule
 from .schedules import follow_rights, resume_allowed, schedule_of
 from .sessions import end_sessions_of
 
@@ -75,8 +79,16 @@ def secure(state: State, entry: Entry, command: cmd.Secure) -> Body:
     # The admin has the id 1, so the next user gets the id 2. There are no custom roles yet.
     state.access = AccessTable(command.realm, 2, {user.id: user}, {}, {command.public: key})
     for schedule in state.schedules.by_name.values():
-        schedule.user = user.id
+        _change_owner(state, schedule, user)
     return {}
+
+
+def _change_owner(state: State, schedule: Schedule, user: User) -> None:
+    """Give a schedule to `user`. Its jobs never gain the rights of the new owner, who has not written them."""
+    if state.protocol >= KEEPING_PROTOCOL:
+        rights = judge_schedule(state.access, schedule)
+        schedule.rights = OF_SCOPE if rights == OF_USER and user.id != schedule.user else rights
+    schedule.user = user.id
 
 
 # -- users -------------------------------------------------------------------------------------------------------------
@@ -147,7 +159,7 @@ def give_schedule(state: State, entry: Entry, command: cmd.GiveSchedule) -> Body
             f"{user.name} may not push to {schedule.queue}, where the schedule {schedule.name} creates its jobs",
             f"give {user.name} a role with push:{schedule.queue} first",
         )
-    schedule.user = user.id
+    _change_owner(state, schedule, user)
     resume_allowed(state, schedule)
     return schedule.info(state.clock, state.access)
 

@@ -10,6 +10,7 @@ from ...protocol.version import KEEPING_PROTOCOL, PROTOCOLS, STEPS_PROTOCOL
 from ..queues.queue import Queue
 from ..state.sessions import Body
 from ..state.state import State
+from ..state.submitter_rights import record_schedule_rights
 from .cancel import cancel_range
 from .schedules import remove
 
@@ -35,6 +36,7 @@ def set_protocol(state: State, entry: Entry, command: cmd.SetProtocol) -> Body:
     state.protocol = max(state.protocol, command.protocol)
     if state.protocol >= KEEPING_PROTOCOL:
         state.schedules.start_records(state.clock.at(state.stamp_ms))
+        record_schedule_rights(state.access, state.schedules)
     # Newer protocol versions count `max_bytes` per message, so the primary may have to measure stored messages.
     state.request_measurement(*state.queues.loaded.values())
     return {}

@@ -16,6 +16,7 @@ from typing import Any, NamedTuple
 from ...common.errors import AlreadyExists, InvalidArgument
 from ...peers import commands as cmd
 from ...peers.entry import Entry
+from ...protocol.access import OF_ADMIN, OF_SCOPE
 from ...protocol.headers import ORIGIN_GROUP, ORIGIN_OFFSET, ORIGIN_QUEUE
 from ...protocol.job_needs import JobKind
 from ...protocol.job_status import JobStatus
@@ -38,7 +39,7 @@ from ..queues.message_ranges import (
     StoredRun,
 )
 from ..queues.queue import Queue
-from ..queues.submitters import submitter_of
+from ..queues.submitters import Submitter, submitter_of
 from ..queues.wall_clock import MOMENT
 from ..state.job_status import job_queue
 from ..state.once import restore_answer
@@ -78,6 +79,7 @@ class _Details(NamedTuple):
     stored_properties: dict[int, dict[str, Any]]  # The properties that are only stored, by their part's first offset.
     acked: Iterable[tuple[int, int]]  # The acknowledged jobs, as (first offset, count).
     incarnation: str  # A string that tells the queue from an earlier queue with the same name.
+    admins: dict[int, bool]  # Whether the submitter had an admin's rights, by the part's first offset, if stated.
 
 
 def restore(state: State, entry: Entry, command: cmd.Restore) -> Body:
@@ -151,13 +153,14 @@ def _place_parts(
 
 def _unpack_details(command: cmd.Restore) -> _Details:
     """Name and index the details of a command. Older protocol versions send no details, or no incarnation."""
-    runs, attempts, stored_properties, acked, *incarnation = command.details or ((),) * 4
+    runs, attempts, stored_properties, acked, *optional = command.details or ((),) * 4
     return _Details(
         runs=runs,
         attempts={first: attempt_details for first, *attempt_details in attempts},
         stored_properties=dict(stored_properties),
         acked=acked,
-        incarnation=incarnation[0] if incarnation else "",
+        incarnation=optional[0] if optional else "",
+        admins=dict(optional[1]) if optional[1:] else {},
     )
 
 
@@ -253,12 +256,21 @@ def _add_parts(
     stored_properties = details.stored_properties
     for part, start in placed:
         _skip_to(state, queue, part.first)
+        submitter = _translate_submitter(part, translator, details.admins.get(part.first))
+        properties = stored_properties.get(part.first)
         if isinstance(part, cmd.StoredMessages):
             bodies = publish.Bodies(entry.index, start, command.total)
-            _add_messages(state, queue, part, bodies, command.plain, translator, stored_properties.get(part.first, {}))
+            _add_messages(state, queue, part, submitter, bodies, command.plain, translator, properties or {})
         else:
-            _add_outcome(state, queue, part, start, translator, details.runs, stored_properties.get(part.first))
+            _add_outcome(state, queue, part, submitter, start, translator, details.runs, properties)
     _skip_to(state, queue, command.end)
+
+
+def _translate_submitter(part: Part, translator: _Translator, is_admin: bool | None) -> Submitter:
+    """Return the submitter of a part. `is_admin` is None if the request says nothing about the submitter's rights."""
+    user_id = translator.users.get(part.user, 0)  # An unknown user becomes the user id 0.
+    rights = "" if is_admin is None else OF_ADMIN if is_admin else OF_SCOPE
+    return submitter_of(part.submitter, user_id, rights)
 
 
 def _add_job_history(queue: Queue, command: cmd.Restore, details: _Details, translator: _Translator) -> None:
@@ -315,8 +327,8 @@ def _skip_to(state: State, queue: Queue, end: int, status: str = JobStatus.DONE)
 
 
 def _add_messages(
-    state: State, queue: Queue, part: cmd.StoredMessages, bodies: publish.Bodies, is_headerless: bool,
-    translator: _Translator, extra_properties: dict[str, Any],
+    state: State, queue: Queue, part: cmd.StoredMessages, submitter: Submitter, bodies: publish.Bodies,
+    is_headerless: bool, translator: _Translator, extra_properties: dict[str, Any],
 ) -> None:  # fmt: skip
     """Append imported messages to a queue or topic, with their delivery counts and expiry times.
 
@@ -346,8 +358,7 @@ def _add_messages(
         extent = extent._replace(**location)
 
     # Append the messages.
-    user_id = translator.users.get(part.user, 0)  # An unknown user becomes the user id 0.
-    state.append(queue, extent, submitter_of(part.submitter, user_id), part.kinds)
+    state.append(queue, extent, submitter, part.kinds)
     if queue.kind != QUEUE:
         return
 
@@ -385,6 +396,7 @@ def _add_outcome(
     state: State,
     queue: Queue,
     part: cmd.EndedJobs,
+    submitter: Submitter,
     start: int,
     translator: _Translator,
     runs: cmd.Runs,
@@ -395,7 +407,6 @@ def _add_outcome(
     `start` is the index of their first body in the entry's payload. That body is normally a result or an error. If
     `message_properties` is given, it is the message of a cancelled job instead.
     """
-    submitter = submitter_of(part.submitter, translator.users.get(part.user, 0))
     kind = JobKind(part.task).text
     # Submitters are stored once for each series of jobs with the same submitter and kind, so start a series if they
     # change.

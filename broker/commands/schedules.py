@@ -8,14 +8,14 @@ schedule is waiting for that due time. So each due time fires once, even if a ne
 from ...common.errors import AlreadyExists, InvalidArgument, NotFound, QueueFull
 from ...peers import commands as cmd
 from ...peers.entry import Entry
-from ...protocol.access import PUSH, rights_on
+from ...protocol.access import OF_SCOPE, PUSH, rights_on
 from ...protocol.finished_times import FinishedTimes
 from ...protocol.headers import DUE, SCHEDULE
 from ...protocol.queue_options import QUEUE
 from ...protocol.refusal_texts import describe_missing
 from ...protocol.scheduled import SUBMITTER_PREFIX
 from ...protocol.version import KEEPING_PROTOCOL, LONG_LIFE_PROTOCOL, RIGHTS_PROTOCOL
-from ..queues.submitters import submitter_of
+from ..queues.submitters import rights_of, submitter_of
 from ..state.access import AccessTable
 from ..state.schedules import STOPPED_LISTED_MAX, Run, Schedule, Timing
 from ..state.sessions import Body
@@ -46,6 +46,7 @@ def add(state: State, entry: Entry, command: cmd.AddSchedule) -> Body:
     if replaced is None and len(schedules.by_name) >= SCHEDULES_MAX:
         raise InvalidArgument(f"there are {SCHEDULES_MAX} schedules already", "remove those that are no longer needed")
 
+    rights = OF_SCOPE if command.is_narrow else rights_of(state.submitter_of(entry.session))
     if replaced is not None:
         schedules.remove(replaced)
         state.references.drop(replaced.entry_index)  # The log entry with the old job body is no longer needed.
@@ -54,6 +55,7 @@ def add(state: State, entry: Entry, command: cmd.AddSchedule) -> Body:
     schedule = Schedule(command.name, job, timing, command.missed, command.overlap, entry.index)
     schedule.created_ms = entry.stamp_ms
     schedule.user = state.user_in(entry.session)
+    schedule.rights = rights
     if state.protocol >= KEEPING_PROTOCOL:
         schedule.finished = FinishedTimes() if replaced is None else replaced.finished
     if replaced is not None and state.protocol >= LONG_LIFE_PROTOCOL:
@@ -217,7 +219,7 @@ def _make_job(state: State, entry: Entry, schedule: Schedule, due_ms: int) -> Bo
     The job's body is in the log entry that added the schedule. Raises NotFound, QueueFull or InvalidArgument.
     """
     headers = {SCHEDULE: schedule.name, DUE: due_ms}
-    submitter = submitter_of(SUBMITTER_PREFIX + schedule.name, schedule.user)
+    submitter = submitter_of(SUBMITTER_PREFIX + schedule.name, schedule.user, schedule.rights)
     offset = publish.append(state, entry, schedule.job, schedule.entry_index, headers, submitter)["offset"]
     schedule.fired += 1
     schedule.last = Run(due_ms, state.stamp_ms, state.queue(schedule.queue).id, offset)

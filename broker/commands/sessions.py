@@ -27,7 +27,7 @@ HOLD_WORK = 2
 
 def open_session(state: State, entry: Entry, command: cmd.OpenSession) -> Body:
     """Open a session. Its id is the index of this log entry, so an id is never reused."""
-    session = Session(entry.index, command.secret, command.client, command.sequence, command.user)
+    session = Session(entry.index, command.secret, command.client, command.sequence, command.user, command.rights)
     state.sessions[session.id] = session
     state.touched_sessions.add(session.id)
     state.emit("session.opened", session=session.id, client=session.client)

@@ -201,7 +201,7 @@ def _pack_session(session: Session) -> bytes:
     fields = (
         session.id, session.secret, session.client, session.last, list(session.answers),
         list(session.calls.items()), list(session.cancelled.items()), session.is_silent,
-        *([session.user] if session.user else ()),
+        *([session.user] if session.user else ()), *([session.rights] if session.rights else ()),
     )  # fmt: skip
     packed: bytes = msgpack.packb(fields)
     return packed
@@ -233,8 +233,8 @@ def restore(state_machine: StateMachine, meta: bytes | None, queues: list[bytes]
 
     for raw in sessions:
         row = full_session(msgpack.unpackb(raw, use_list=False))
-        id, secret, client, last, answers, calls, cancelled, is_silent, user = row
-        session = Session(id, secret, client, last, user)
+        id, secret, client, last, answers, calls, cancelled, is_silent, user, rights = row
+        session = Session(id, secret, client, last, user, rights)
         session.is_silent = is_silent
         session.answers.extend((sequence, Answer(*answer), crc) for sequence, answer, crc in answers)
         session.calls = {sequence: (Answer(*answer), queue, crc) for sequence, (answer, queue, crc) in calls}

@@ -21,12 +21,13 @@ from ...common.sockets.curve import raw
 from ...peers import commands as cmd
 from ...peers.raft.core import Raft
 from ...protocol import wire
-from ...protocol.access import ANYONE, TOKEN, Rule
+from ...protocol.access import ANYONE, OF_SCOPE, TOKEN, Rule
 from ...protocol.operations import OPERATIONS
-from ...protocol.version import PROTOCOLS, VERSION
+from ...protocol.version import KEEPING_PROTOCOL, PROTOCOLS, VERSION
 from ..state.access import NODE_CALLER, NODE_USER, AccessTable, Caller, Key
 from ..state.sessions import WINDOW, Session
 from ..state.state import State
+from ..state.submitter_rights import classify_key
 from .housekeeping import Housekeeping
 from .limit_checks import check_sessions
 from .turn_context import TurnContext
@@ -243,11 +244,12 @@ class ClientConnections:
         if token is None:
             check_sessions(context.state, context.limits, caller)
             secret = f"{self.random.getrandbits(64):016x}"
+            rights = classify_key(caller) if context.state.protocol >= KEEPING_PROTOCOL else ""
             # The command has no session or sequence number yet. The new session's id is the index of its log entry.
-            context.propose(0, 0, cmd.OpenSession(secret, args["client"], max(0, sequence), user))
+            context.propose(0, 0, cmd.OpenSession(secret, args["client"], max(0, sequence), user, rights))
             session = context.state.sessions[context.state.applied]
         else:
-            session = self._resume(token, user)
+            session = self._resume(token, user, classify_key(caller))
             # Use up the request's sequence number, unless the request is a repeat.
             if sequence > 0 and session.recall(sequence) is None:
                 # The command has an empty payload.
@@ -309,10 +311,12 @@ class ClientConnections:
             return {"nodes": [*nodes]}
         return {"nodes": [*nodes], "keys": [*nodes.values()], "members_index": raft.member_history[-1][0]}
 
-    def _resume(self, token: str, user: int) -> Session:
+    def _resume(self, token: str, user: int, rights: str) -> Session:
         match = SESSION_TOKEN.fullmatch(token)
         session = self.context.state.sessions.get(int(match[1], 16)) if match else None
-        if session is None or match is None or session.secret != match[2] or session.user != user:
+        # A narrow token must not take over the session of a key with more rights.
+        is_of_caller = session is not None and session.user == user and session.rights in ("", OF_SCOPE, rights)
+        if session is None or match is None or session.secret != match[2] or not is_of_caller:
             raise SessionExpired("there is no such session, or it has ended", "send hello without a session")
         return session
 

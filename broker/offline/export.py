@@ -21,7 +21,7 @@ from ...common.units import MOMENT_MAX_MS
 from ...peers.entry import CorruptEntry
 from ...peers.raft.core import Timing
 from ...peers.raft.messages import Members
-from ...protocol.access import ROLES
+from ...protocol.access import OF_ADMIN, ROLES
 from ...protocol.headers import RESERVED, SCHEDULED, SET_BY_CLIENTS
 from ...protocol.incarnations import INCARNATIONS
 from ...protocol.large_values import PART_BYTES
@@ -43,6 +43,7 @@ from ..requests.scheduled_jobs import ScheduledJobs, is_scheduled
 from ..state.default_tasks import DefaultTasks
 from ..state.headers import headers_at
 from ..state.pool_history import STOPPED
+from ..state.submitter_rights import judge_schedule, judge_submitter
 from ..storage.data_folder import InUse, StartError, check_data, list_damage_hint
 from ..storage.recovery import recover
 from ..storage.rows import CorruptRow
@@ -419,6 +420,10 @@ class Reader:
         """Return a message's submitter fields, and the offset (at most `end`) up to which they stay the same."""
         origin, stop = queue.submitters.run_at(offset)
         submitter = _non_empty(submitter=name_of(origin.submitter), user=self._user_name(user_of(origin.submitter)))
+        # Without this field, an import gives an admin's rights exactly to the jobs without a user.
+        is_admin = judge_submitter(self.state.access, origin.submitter) == OF_ADMIN
+        if is_admin == ("user" in submitter):
+            submitter["admin"] = is_admin
         return submitter, min(stop or end, end)
 
     def _split_by_origin(self, queue: Queue, first: int, end: int) -> Iterator[tuple[int, int, Record]]:
@@ -569,12 +574,14 @@ class Reader:
             info = schedule.info(self.state.clock, self.state.access)
             # The log entry that added the schedule holds its message.
             (body,), headers = self.payloads.messages(schedule.entry_index, 0, 1)
+            is_admin = judge_schedule(self.state.access, schedule) == OF_ADMIN
             args = {key: info[key] for key in ("queue", "cron", "tz", "every_ms", "missed", "overlap") if info[key]}
             yield {
                 "schedule": name, **args, "overlap": schedule.overlap, "next_ms": min(schedule.next_ms, MOMENT_MAX_MS),
                 "options": dict(info["properties"]), "paused": schedule.paused, "body": body,
                 "headers": _filter_client_headers(headers[0] if headers else None),
                 **_non_empty(finished=schedule.finished and schedule.finished.pack()),
+                **({"admin": is_admin} if self.state.access.users or not is_admin else {}),
             }  # fmt: skip
 
 

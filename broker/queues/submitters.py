@@ -5,8 +5,8 @@ from offset `first` up to the next run have one submitter and one kind. A millio
 Runs do not depend on the state of the messages, so they also cover finished jobs, and extents and outcomes need not
 repeat the information.
 
-If there are users, a submitter has two parts: the name that the client chose, and the user's id. Only the id is used
-for permissions.
+If there are users, a submitter has three parts: the name that the client chose, the user's id, and the rights of the
+client's key (see `broker/state/submitter_rights.py`). The name is never used for permissions.
 
 Runs added since the last checkpoint are kept in memory. The checkpoint writes them as rows of up to RUNS_MAX runs,
 storing each distinct submitter and kind once. It also deletes the rows that precede the first message that is still
@@ -30,7 +30,8 @@ NAME_MAX = 100  # Client names are truncated to this many characters.
 RUNS_MAX = 1024  # The most runs (ranges of messages with the same submitter and job kind) that are stored in one row.
 SWEPT_ROWS = 4  # For each row that a checkpoint adds, it looks at so many older rows.
 UNKNOWN = ""
-type Submitter = str | tuple[str, int]  # A client's name, or (name, user id) if there are users.
+# A client's name, or (name, user id, rights) if there are users. Before protocol 8, the rights are missing.
+type Submitter = str | tuple[str, int] | tuple[str, int, str]
 
 
 class Origin(NamedTuple):
@@ -45,8 +46,10 @@ class Origin(NamedTuple):
         return kind_of(self.kind).task
 
 
-def submitter_of(name: str, user: int) -> Submitter:
+def submitter_of(name: str, user: int, rights: str = "") -> Submitter:
     """Build the submitter value for a client. `user` is 0 for a node or if there are no users."""
+    if rights:
+        return name[:NAME_MAX], user, rights
     return (name[:NAME_MAX], user) if user else name
 
 
@@ -58,6 +61,11 @@ def name_of(submitter: Submitter) -> str:
 def user_of(submitter: Submitter) -> int:
     """Return the submitter's user id, or 0 for a node or if there were no users."""
     return 0 if isinstance(submitter, str) else submitter[1]
+
+
+def rights_of(submitter: Submitter) -> str:
+    """Return the recorded rights of the submitter's key, or "" if there are none."""
+    return submitter[2] if isinstance(submitter, tuple) and len(submitter) == 3 else ""
 
 
 class Submitters:
@@ -235,11 +243,13 @@ GAP = msgpack.packb(([], [0], [UNKNOWN]))
 
 
 def _pack_origin(origin: Origin) -> Any:
-    """Pack an `Origin` as [name, user, job kind].
+    """Pack an `Origin` as [name, user, job kind], followed by the rights if they are recorded.
 
-    Without a job kind, pack just the submitter, as earlier releases did.
+    Without a job kind and rights, pack just the submitter, as earlier releases did.
     """
     submitter, kind = origin
+    if rights := rights_of(submitter):
+        return name_of(submitter), user_of(submitter), kind, rights
     if kind is None:
         return submitter
     return (submitter, 0, kind) if isinstance(submitter, str) else (*submitter, kind)
@@ -248,5 +258,5 @@ def _pack_origin(origin: Origin) -> Any:
 def _unpack_origin(stored: Any) -> Origin:
     if isinstance(stored, str):
         return Origin(stored, None)
-    name, user, *kind = stored
-    return Origin((name, user) if user else name, kind[0] if kind else None)
+    name, user, *optional = stored
+    return Origin(submitter_of(name, user, *optional[1:]), optional[0] if optional else None)

@@ -53,6 +53,8 @@ def _propose_restore(args: Args, payload: bytes | None, bounds: Bounds) -> Propo
     message_count = sum([row[1] for row in args["messages"]])
     ended = [cmd.EndedJobs(*row) for row in args["ended"]]
     details = _check_details(args)
+    if args.get("admins") and bounds.state.protocol >= KEEPING_PROTOCOL:
+        details = (*(args.get(name, ()) for name in DETAILS), args.get(INCARNATION, ""), args["admins"])
     _check_ended_jobs(ended, dict(args["kept"]))
 
     # Unpack the payload, and check its size and its headers.
@@ -68,7 +70,7 @@ def _propose_restore(args: Args, payload: bytes | None, bounds: Bounds) -> Propo
         raise TooLarge(f"there are {range_count} parents and ranges of groups", f"give at most {PARENTS_MAX}")
 
     # The remaining arguments become fields of the command as they are.
-    fields = {name: value for name, value in args.items() if name not in (*DETAILS, INCARNATION)}
+    fields = {name: value for name, value in args.items() if name not in (*DETAILS, INCARNATION, "admins")}
     fields |= {"messages": tuple(messages), "ended": tuple(ended), "details": details}
     command = cmd.Restore(**fields, total=total, plain=headers is None)
     return Proposal(command, raw)

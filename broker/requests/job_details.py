@@ -44,6 +44,7 @@ from ..state.job_runs import attempts_of
 from ..state.job_status import Jobs
 from ..state.queue_info import dead_letter_name
 from ..state.state import State
+from ..state.submitter_rights import judge_submitter
 from .job_codes import code_of
 from .kept_messages import KeptOptions, Message, read_kept_arguments, read_kept_messages, read_messages
 from .latest_parents import find_retried, list_latest_parents
@@ -77,6 +78,8 @@ def describe_job(state: State, queue: Queue, offset: int, now_ms: int, payloads:
     record = queue.job_records.at(offset)
     outcome = queue.outcomes.at(offset)
     info |= {"user": jobs.user(offset), **describe_run(jobs, info, outcome, record)}
+    if state.access.realm:
+        info["rights"] = judge_submitter(state.access, queue.submitters.run_at(offset)[0].submitter)
     info["runs"] = attempts_of(jobs, offset, offset + 1, outcome, record)
     info |= _describe_output(outcome, record, payloads)
 

@@ -9,11 +9,15 @@ from msgpack import packb, unpackb
 from ...common.errors import InvalidArgument, shown
 from ...peers import commands as cmd
 from ...peers.commands import Command
+from ...protocol.access import OF_ADMIN
 from ...protocol.message_options import PROPERTIES
+from ...protocol.version import KEEPING_PROTOCOL
 from ..commands.schedules import check, format_lost_right, may_run
 from ..queues.queue import RateLimiter
+from ..queues.submitters import Submitter, rights_of, user_of
 from ..state.schedules import NEVER_MS, Schedule, Timing
 from ..state.state import State
+from ..state.submitter_rights import judge_schedule
 from .cron import Calendar
 from .proposals import Args, Bounds, Proposal, append
 
@@ -64,11 +68,11 @@ class ScheduleRunner:
         command = cmd.AddSchedule(
             name, job.queue, timing.cron, timing.tz, timing.every_ms, timing.first_ms, args["missed"],
             args["overlap"], args["replace"], job.size, job.plain, job.properties, job.keys,
-            job.kinds,
+            job.kinds, args.get("narrow", False) and self.state.protocol >= KEEPING_PROTOCOL,
         )  # fmt: skip
         return Proposal(command, raw)
 
-    def keep_if_unchanged(self, proposal: Proposal, user: int, stored: Callable[[int], bytes]) -> Proposal:
+    def keep_if_unchanged(self, proposal: Proposal, submitter: Submitter, stored: Callable[[int], bytes]) -> Proposal:
         """Return a command that keeps a schedule if `proposal` would replace it with an identical one.
 
         Otherwise return `proposal`. An application may add its schedules every time it starts. An unchanged schedule
@@ -78,9 +82,12 @@ class ScheduleRunner:
         command, payload = proposal
         assert isinstance(command, cmd.AddSchedule)
         schedule = self.state.schedules.by_name.get(command.name)
-        if schedule is None or schedule.user != user or _definition(schedule) != _definition_of(command):
+        if schedule is None or schedule.user != user_of(submitter) or _definition(schedule) != _definition_of(command):
             return proposal
-        if stored(schedule.entry_index) != payload:
+        # An admin confirms a schedule that lacks an admin's rights by adding it again.
+        was_admin = judge_schedule(self.state.access, schedule) == OF_ADMIN
+        gains_rights = rights_of(submitter) == OF_ADMIN and not was_admin
+        if gains_rights or stored(schedule.entry_index) != payload:
             return proposal
         check(self.state, schedule.job)  # Raise the same errors for the job as adding the schedule would.
         # Keep the schedule paused only if a user paused it, which leaves no reason. If the broker itself paused it,

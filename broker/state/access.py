@@ -6,6 +6,7 @@ derived from the table can detect a change by comparing identity, and the table'
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
+from functools import cached_property
 from heapq import heapify, heapreplace
 from typing import Any, NamedTuple
 from zlib import crc32
@@ -147,6 +148,11 @@ class AccessTable:
         caller = Caller(user.id, user.name, key.kind, self.grants_of(user.id), key.scope, key.expires_ms, public)
         self._callers[public] = caller
         return caller
+
+    @cached_property
+    def admins(self) -> frozenset[int]:
+        """The ids of the users who have the right `admin`."""
+        return frozenset(user_id for user_id in self.users if Grant(ADMIN) in self.grants_of(user_id))
 
     def grants_of(self, user_id: int) -> Grants:
         """Return the grants of all of a user's roles. A disabled or removed user has none."""

@@ -15,6 +15,7 @@ from ..queues.kind_index import Numbers
 from ..queues.leases import Lease
 from ..queues.message_ranges import AWAITING_PARENTS, Outcome, PendingRange
 from ..queues.queue import Queue
+from ..queues.submitters import name_of, user_of
 from .state import State
 
 # The most ranges of retried, delayed or prioritized messages that are searched when counting the jobs ahead of a job.
@@ -59,9 +60,9 @@ class Jobs:
     def submitter(self, offset: int) -> str:
         """Return a label for a job's submitter: the user's name, if there are users, and the client's own name."""
         submitter = self.queue.submitters.run_at(offset)[0].submitter
-        if isinstance(submitter, str):
-            return submitter
-        client, user_id = submitter
+        client = name_of(submitter)
+        if not (user_id := user_of(submitter)):
+            return client
         name = self.user(offset) or f"removed user {user_id}"
         return name if client in ("", name) else f"{name} ({client})"
 

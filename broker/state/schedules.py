@@ -68,6 +68,7 @@ class Schedule:
         "past_due_ms",
         "paused",
         "reason",
+        "rights",
         "skipped",
         "timing",
         "user",
@@ -95,6 +96,7 @@ class Schedule:
         self.past_due_ms: list[int] = []
         # The id of the user who owns the schedule and its jobs. This user must have the right to push to the queue.
         self.user = 0
+        self.rights = ""  # The rights of the key that added the schedule. See `submitter_rights.py`.
 
     @property
     def queue(self) -> str:
@@ -113,7 +115,8 @@ class Schedule:
 
     def pack(self) -> list[Any]:
         """Return all fields, for a checkpoint or a digest."""
-        optional_fields = [self.user, self.past_due_ms, self.former, self.finished and self.finished.pack()]
+        finished = self.finished and self.finished.pack()
+        optional_fields = [self.user, self.past_due_ms, self.former, finished, self.rights]
         # The stored format omits unused trailing fields.
         while optional_fields and not optional_fields[-1]:
             optional_fields.pop()
@@ -155,6 +158,7 @@ class Schedule:
         schedule.past_due_ms = [*optional_fields[1]] if optional_fields[1:] else []
         schedule.former = Run(*optional_fields[2]) if optional_fields[2:] and optional_fields[2] else None
         schedule.finished = FinishedTimes(**optional_fields[3]) if optional_fields[3:] else None
+        schedule.rights = optional_fields[4] if optional_fields[4:] else ""
         schedule.last = None if last is None else Run(*last)
         return schedule
 

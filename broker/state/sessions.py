@@ -49,16 +49,17 @@ class Session:
     """
 
     __slots__ = (
-        "answers", "calls", "cancelled", "client", "holds", "id", "is_silent", "last", "leased", "leases", "secret",
-        "submitter", "user",
+        "answers", "calls", "cancelled", "client", "holds", "id", "is_silent", "last", "leased", "leases", "rights",
+        "secret", "submitter", "user",
     )  # fmt: skip
 
-    def __init__(self, id: int, secret: str, client: str, last: int, user: int = 0) -> None:
+    def __init__(self, id: int, secret: str, client: str, last: int, user: int = 0, rights: str = "") -> None:
         self.id = id
         self.secret = secret
         self.client = client  # The client's human-readable name.
         self.user = user  # Only this user may resume the session. It is 0 for a node or if there are no users.
-        # The client name and user that are recorded as the submitter of everything that the session publishes.
+        self.rights = rights  # As in `OpenSession`.
+        # The submitter of everything that the session publishes, if it has no `rights`.
         self.submitter = submitter_of(client, user)
         self.last = last
         # The replies to the latest requests, as (sequence number, reply, request checksum).

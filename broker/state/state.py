@@ -52,6 +52,7 @@ from .job_figures import JobFigures
 from .pool_history import PoolHistory
 from .schedules import Schedules
 from .sessions import Session
+from .submitter_rights import find_submitter
 from .values import Values
 
 SAVED_TABLE = "penstock.saved"  # The name of the table that holds the values saved by jobs.
@@ -438,12 +439,16 @@ class State(Meter):
         }
 
     def submitter_of(self, session: int) -> Submitter:
-        """Return the client name and user to record as the submitter of a session's messages.
+        """Return the client name, user and rights to record as the submitter of a session's messages.
 
         The result is UNKNOWN if there is no such session, as for the commands that the node proposes itself.
         """
         session_state = self.sessions.get(session)
-        return session_state.submitter if session_state is not None else UNKNOWN
+        if session_state is None:
+            return UNKNOWN
+        if session_state.rights:
+            return find_submitter(self.access, self.schedules, session_state)
+        return session_state.submitter
 
     def user_in(self, session: int) -> int:
         """Return the id of a session's user, or 0 for a node, an unknown session, or if there are no users."""

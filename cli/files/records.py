@@ -29,6 +29,7 @@ from ...protocol.limits import ARRAY_RANGES_MAX, CANCEL_MAX, RESTORED_MAX
 from ...protocol.notices import OUTBOX
 from ...protocol.operations import OPERATIONS
 from ...protocol.queue_options import BY_USER, QUEUE, TABLE, TOPIC, check_options
+from ...protocol.version import KEEPING_PROTOCOL, PROTOCOLS
 from ..common import output
 from .first_format import from_first_format
 from .rows import parse_row, split_into_batches
@@ -67,6 +68,7 @@ class Importer:
         self._schedules: dict[str, str] = {}
         self._to_resume: list[str] = []  # The queues and topics that are paused only for the import.
         self._queues: dict[str, Record] = {}  # The records that have created the queues and topics.
+        self._export_has_users = False
         self._lines_read = 0  # This gives error messages their line number.
 
     def run(self, lines: Iterable[str]) -> dict[str, int]:
@@ -138,11 +140,18 @@ class Importer:
                 case _:
                     self._restore_contents(run)
 
+    @property
+    def _records_rights(self) -> bool:
+        """Whether the broker records the rights with which jobs and schedules were added."""
+        return self._client._connection.session.revision >= PROTOCOLS[KEEPING_PROTOCOL].revision
+
     def _restore_contents(self, lines: Iterator[Line]) -> None:
         """Restore and count the messages, jobs and groups of queues and topics."""
         for args, payload, counts in build_restore_requests(lines):
             if not args["first"] and INCARNATION in self._queues.get(args["queue"], ()):
                 args[INCARNATION] = self._queues[args["queue"]][INCARNATION]
+            if not (args["admins"] and self._records_rights):
+                del args["admins"]
             self._send_once("restore", args, payload)
             self._counts.update({COUNT_NAMES[kind]: counts[kind] for kind in counts.keys() & COUNT_NAMES})
 
@@ -204,6 +213,7 @@ class Importer:
             for index, record in enumerate(records)
             if self._imports_users or record["create"] not in (ROLE, USER)
         }
+        self._export_has_users |= bool(_list_created_names(records, USER))
         self._check_valid(records)
         self._check_names_free(records_by_id)
 
@@ -391,6 +401,9 @@ class Importer:
         # A paused schedule gets no first due time, because it could fire before we pause it.
         if "next_ms" in record and not record["paused"]:
             args["first_ms"] = record["next_ms"]
+        # The importing admin becomes the owner, but a member may have written the job.
+        if not record.get("admin", not self._export_has_users) and self._records_rights:
+            args["narrow"] = True
 
         payload = wire.pack_payload([body_of(record)], [header] if header else None)
         self._send_once(

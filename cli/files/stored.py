@@ -23,7 +23,9 @@ BODIES_BYTES: Final = 4 << 20
 # The most bytes of metadata in one `restore` request. Metadata goes into the request's header, which is limited to 1
 # MiB.
 ROWS_BYTES: Final = 512 << 10
-LISTS: Final = ("messages", "ended", "records", "saved", "ids", "groups", "runs", "attempts", "kept", "acked")
+LISTS: Final = (
+    "messages", "ended", "records", "saved", "ids", "groups", "runs", "attempts", "kept", "acked", "admins",
+)  # fmt: skip
 # The fields of a line that become stored properties of its job, and the names of those properties.
 STORED_PROPERTIES: Final = {"parents": "after", "incarnations": "incarnations"}
 # Consecutive messages are restored as one entry of a request if they differ only in these fields.
@@ -193,6 +195,7 @@ class _RequestBuilder:
                 ]
             )  # fmt: skip
             self._shape = shape
+            self._add_rights(offset, record)
             if stored_properties := {name: record[key] for key, name in STORED_PROPERTIES.items() if key in record}:
                 self._rows["kept"].append([offset, stored_properties])
 
@@ -207,6 +210,11 @@ class _RequestBuilder:
             row[-1].setdefault("due_ms", []).append(record["due_ms"])
         self._end = offset + 1
 
+    def _add_rights(self, offset: int, record: Record) -> None:
+        """Say whether the submitter of the row at `offset` had an admin's rights, unless it used a node's key."""
+        if "user" in record or "admin" in record:
+            self._rows["admins"].append([offset, record.get("admin", False)])
+
     def _add_ended(self, record: Record) -> None:
         """Add the outcome of one or more consecutive finished jobs, with their result or error if the line has one."""
         offset = _parse_offset(record)
@@ -220,6 +228,7 @@ class _RequestBuilder:
                 get("ended_ms", 0), get("owner", ""), get("dead_offset", -1), int(has_body),
             ]
         )  # fmt: skip
+        self._add_rights(offset, record)
         if has_body:
             self._add_body("ended", record)
         # `kept` has the properties of a cancelled job, and `runs` has the records of the runs that completed the jobs.
