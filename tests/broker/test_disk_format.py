@@ -67,7 +67,7 @@ SHAPES[12] = SHAPES[11]  # Format 12 only has more commands.
 # In format 13, outcomes have a size, and the row of a queue with outcomes has their sum.
 # A schedule has finished times.
 # 13 also has the rights of a key at the end of sessions, schedules and submitters.
-SHAPES[13] = SHAPES[12] | {"with_users": SHAPES[12]["with_users"] | {"schedule": 19, "session": 10}}
+SHAPES[13] = SHAPES[12] | {"with_users": SHAPES[12]["with_users"] | {"schedule": 19, "session": 10, "submitter": 4}}
 
 
 def shape() -> dict[str, Any]:
