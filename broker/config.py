@@ -94,6 +94,8 @@ class Security:
     curve: bool = _setting(False, FLAG.pack)  # Whether connections between nodes are encrypted with CURVE.
     key_file: str = _setting("curve.key_secret", values.text)
     auth: bool | str = _setting(AUTO, values.flag_or_auto)  # Whether clients must authenticate as users.
+    # The names or ids of the other system users who may connect while the broker has no users.
+    system_users: tuple[str | int, ...] = _setting((), values.system_users)
 
 
 @dataclass

@@ -9,6 +9,7 @@ from collections.abc import Callable
 from typing import Any
 
 from ..common.errors import InvalidArgument
+from ..common.system import system
 from ..common.text.endpoints import EXAMPLE, parse, read_all, to_listen
 
 # Matches wildcard addresses, which can be listened on but not connected to.
@@ -32,6 +33,16 @@ def texts(value: Any, key: str) -> tuple[str, ...]:
     if not isinstance(items, list) or not all(isinstance(item, str) and item.strip() for item in items):
         raise refuse(key, value, "give a string or a list of strings")
     return tuple(items)
+
+
+def system_users(value: Any, key: str) -> tuple[str | int, ...]:
+    """Read the names or ids of system users. They are looked up only on the broker's host, when it starts."""
+    users = value if isinstance(value, list) else [value]
+    if not all((type(user) is int and user >= 0) or (isinstance(user, str) and user.strip()) for user in users):
+        raise refuse(key, value, 'give the names or ids of system users, such as ["www-data", 1001]')
+    if users:
+        system.require_linux(key)
+    return tuple(users)
 
 
 def mail_address(value: Any, key: str) -> str:

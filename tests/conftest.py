@@ -34,7 +34,13 @@ settings.load_profile("search" if SEARCH else "fixed")
 
 # Tests that CI may skip, by name, with the reason.
 NO_HISTORY = "a shallow clone does not have the earlier releases"
+NO_SECOND_USER = "only root can act as a second system user"
 MAY_SKIP = {
+    "test_a_second_user_gets_nothing_from_any_socket": NO_SECOND_USER,
+    "test_a_listed_user_is_served_and_others_are_told_the_remedies": NO_SECOND_USER,
+    "test_a_closed_socket_file_is_named_as_the_cause": NO_SECOND_USER,
+    "test_the_kernel_names_the_user_of_an_open_connection_only": NO_SECOND_USER,
+    "test_nodes_without_keys_admit_only_listed_users": NO_SECOND_USER,
     "test_a_daemon_listens_on_ipv6": "not every machine has IPv6",
     "test_a_group_works_through_a_year": NO_HISTORY,
     "test_a_cluster_is_upgraded_node_by_node_under_load": NO_HISTORY,

@@ -5,7 +5,7 @@ socket. A client can choose its own route, including the route of a client that 
 connection by the number that the `ConnectionGate` assigned to it, and only this module uses routes.
 
 If authentication is enabled, the socket uses the node's key pair, accepts only encrypted connections, and records the
-public key of each connection in `keys`.
+public key of each connection in `keys`. A connection without a key is served only if its system user is admitted.
 """
 
 import contextlib
@@ -19,6 +19,7 @@ from typing import Any, NamedTuple
 import zmq
 from zmq import zmq_poll
 
+from ...common.errors import ProtocolError
 from ...common.flow import LARGE_BYTES
 from ...common.sockets.curve import KeyPair, raw
 from ...common.sockets.listening import CannotListen, bind
@@ -71,7 +72,8 @@ class ClientSocket:
     """The socket on which the broker serves clients. Only one thread may use it.
 
     `node_keys` is this node's key pair, or None if authentication is disabled. `is_member` says whether the node
-    belongs to a cluster whose nodes have keys. The `keys` attribute maps each connection to its public key.
+    belongs to a cluster whose nodes have keys. `system_users` may connect without a key, like this process's user and
+    root. The `keys` attribute maps each connection to its public key.
     """
 
     def __init__(
@@ -82,10 +84,12 @@ class ClientSocket:
         counters: Counters,
         node_keys: KeyPair | None = None,
         is_member: bool = False,
+        system_users: Sequence[str | int] = (),
     ) -> None:
         """Create the socket and bind it to `endpoints`. Raises StartError if an endpoint cannot be bound."""
         seed_routes()
         self._is_member = is_member
+        self._has_system_users = bool(system_users)
         # This socket needs its own ZeroMQ context, because a context can have only one authentication (ZAP) handler.
         self._context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
         self._socket = self._context.socket(zmq.ROUTER)
@@ -99,7 +103,7 @@ class ClientSocket:
 
         self._first_route = self._learn_route()
         self._counters = counters
-        self.gate = ConnectionGate(self._context, counters)
+        self.gate = ConnectionGate(self._context, counters, system_users)
         self.flow = FlowControl(self.gate, counters)
         self.keys: dict[bytes, bytes] = {}
         self.listeners: set[bytes] = set()  # The connections that are told about a large reply before it is sent.
@@ -191,9 +195,10 @@ class ClientSocket:
             self.close()  # An open socket would stop the context from terminating, so the process would hang.
             raise StartError(error.message, f"{error.hint} Give another with --listen") from error
         path = parse(bound).path
+        is_for_other_accounts = self.gate.keys is not None or self._has_system_users
         # A path that starts with "@" is an abstract Unix socket, which has no file.
-        if self.gate.keys is not None and path and not path.startswith("@"):
-            os.chmod(path, 0o666)  # Clients need a key anyway, so every account on this machine may connect.
+        if is_for_other_accounts and path and not path.startswith("@"):
+            os.chmod(path, 0o666)  # The gate decides which of them are served.
         return bound
 
     def change_limits(self, limits: Limits) -> None:
@@ -296,7 +301,7 @@ class ClientSocket:
             connection.arrival.read_bytes += read_bytes
             connection.arrival.read_count += 1
             if connection.is_held:
-                flow.hold(connection, frames)
+                self._hold_or_refuse(connection, frames)
             else:
                 received.append((connection.name, frames))
 
@@ -364,7 +369,8 @@ class ClientSocket:
         route = route_frame.bytes
         name = number.encode()
         # The arrival is the gate's record of the connection, which it made when it admitted the client.
-        arrival = self.gate.claim_arrival(int(route_frame.get(zmq.SRCFD)), int(number), name)
+        fd = int(route_frame.get(zmq.SRCFD))
+        arrival = self.gate.claim_arrival(fd, int(number), name)
         connection = self._connections[number] = self._names[name] = Connection(name, route, arrival)
         # The Peer-Address property is available even if the client has already disconnected.
         connection.host = host_of(str(route_frame.get(PEER)))
@@ -378,11 +384,30 @@ class ClientSocket:
 
         # Record the client's public key, the overhead of encryption, and the connection in its user's statistics.
         self.keys[name] = key = bytes.fromhex(str(route_frame.get(KEY_NAME)))
-        connection.seal_bytes = SEAL_BYTES if key not in (NO_KEY, READERS) else 0
+        has_key = key not in (NO_KEY, READERS)
+        connection.seal_bytes = SEAL_BYTES if has_key else 0
         connection.load = load = self.gate.load_of(key)
         if load is not None:
             load.identified += 1
+
+        if not has_key and connection.is_served:
+            connection.refusal = self.gate.strangers.find_refusal(fd, int(number))
+        if connection.refusal is not None:
+            connection.is_held = True
+            connection.is_served = False
+            self.gate.log(f"refused the client at {arrival.socket.address}", connection.refusal.message)
         return connection
+
+    def _hold_or_refuse(self, connection: Connection, frames: Frames) -> None:
+        """Keep a request for later, or refuse it if the client's system user is not served."""
+        if connection.refusal is None:
+            self.flow.hold(connection, frames)
+        elif connection.name not in self.flow.paused:  # A client that reads no replies gets no more.
+            try:
+                sequence = wire.parse_request(frames).sequence
+            except ProtocolError:
+                sequence = 0  # The node answers malformed requests under this number too.
+            self.send([(connection.name, wire.refusal(sequence, connection.refusal))])
 
     def _is_assigned_route(self, route: bytes) -> bool:
         """Return whether libzmq itself could have assigned this routing id to a connection."""

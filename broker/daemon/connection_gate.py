@@ -9,7 +9,8 @@ client can neither choose nor inherit this number. A routing id would not identi
 its own, including the id of a client that has left.
 
 If authentication is enabled, clients connect with a CURVE key pair, and the gate admits only public keys that the node
-knows. The broker's loop replaces the set of keys after each change.
+knows. The broker's loop replaces the set of keys after each change. Otherwise the gate asks the kernel which system
+user has made each connection (`strangers.py`).
 
 The gate also enforces these limits:
 
@@ -28,7 +29,7 @@ import socket
 import threading
 import time
 from collections import deque
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from heapq import heappop, heappush
 
 import zmq
@@ -42,6 +43,7 @@ from ..node.turn_context import READERS, Counters
 from ..state.access import Caller
 from .backlog import Arrival, Backlog
 from .guesses import Guesses
+from .strangers import Strangers
 from .system import count_free_files
 from .user_load import UserLoad
 
@@ -79,9 +81,13 @@ class ConnectionGate:
     - `keys` maps each accepted public key to its wall-clock expiry time. It is None if authentication is disabled.
     - `knows_all_keys` is false until the node has read the end of the log. Until then, a client with an unknown key is
       kept waiting instead of being refused.
+    - `strangers` knows the connections of system users who need a key. `system_users` need none, like the owner.
     """
 
-    def __init__(self, context: zmq.Context[zmq.Socket[bytes]], counters: Counters) -> None:
+    def __init__(
+        self, context: zmq.Context[zmq.Socket[bytes]], counters: Counters, system_users: Sequence[str | int] = ()
+    ) -> None:
+        self.strangers = Strangers(system_users)
         self.hello_timeout_s = 0.0  # How long a new connection has to send its hello.
         self.backlog_bytes = 0  # The limit on the unprocessed requests of all connections.
         self.ended: deque[tuple[float, bytes]] = deque()
@@ -147,6 +153,7 @@ class ConnectionGate:
             self._thread.join()
         self._stopped.close()
         self._backlog.close()
+        self.strangers.close()
         self._zap.close(0)
         self._monitor.close(0)
 
@@ -258,8 +265,11 @@ class ConnectionGate:
         fd = event.value
         if event.event == ACCEPTED:
             kernel_socket = KernelSocket.of(fd)
+            number = next(self._numbers)
+            if self.keys is None:
+                self.strangers.examine(fd, number, kernel_socket)
             if kernel_socket is not None:
-                self._arrivals[fd] = self._ungreeted[fd] = Arrival(next(self._numbers), kernel_socket)
+                self._arrivals[fd] = self._ungreeted[fd] = Arrival(number, kernel_socket)
                 self._backlog.watch(kernel_socket)
         elif event.event == DISCONNECTED:
             self._ungreeted.pop(fd, None)

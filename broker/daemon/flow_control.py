@@ -17,6 +17,7 @@ from collections import deque
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 
+from ...common.errors import PermissionDenied
 from ..node.outbox import Frames, Message
 from ..node.turn_context import Counters
 from .backlog import Arrival
@@ -56,7 +57,8 @@ class Connection:
     # waiting.
     is_held: bool = False
     is_slowed: bool = False
-    is_served: bool = True  # If false, everything that the client sends is dropped.
+    is_served: bool = True  # If false, nothing that the client sends reaches the node.
+    refusal: PermissionDenied | None = None  # The reply to all requests, if the client's system user is not served.
     # Requests received while the connection is paused or rate-limited.
     held_requests: list[Frames] = field(default_factory=list)
     # Requests that wait only because the node has had no time for them. They are handled before `held_requests`.

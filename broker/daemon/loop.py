@@ -107,8 +107,9 @@ class Daemon:
         start = read_data(config, self.store)
         client_keys = keys_for_clients(config, source, start.state_machine.state)
         self.client_socket = ClientSocket(
-            config.node.listen, settings.frame_max, config.limits, counters, client_keys, config.security.curve
-        )
+            config.node.listen, settings.frame_max, config.limits, counters, client_keys, config.security.curve,
+            config.security.system_users,
+        )  # fmt: skip
         exit_stack.callback(self.client_socket.close)
 
         # Create the node. A private broker tells its clients in which directory to store large values.

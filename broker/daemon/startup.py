@@ -132,7 +132,7 @@ def connect_to_peers(
     exit_stack.callback(context.term)
     transport = PeerTransport(
         context, cluster.name, node_id, cluster.listen, cluster.publish, addresses, disks, cluster.election_ms,
-        settings.frame_max, entry_cache, keys,
+        settings.frame_max, entry_cache, keys, config.security.system_users,
     )  # fmt: skip
     exit_stack.callback(transport.close)
     transport.refusals.hosts_add_themselves = cluster.is_generated

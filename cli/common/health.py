@@ -45,8 +45,8 @@ def check_liveness(options: Options) -> list[str]:
         with options.connect(read_only=True) as client, suppress(PermissionDenied, NoQuorum):
             if client.status()["storage"].get("refuses_results"):
                 output.print_note(f"The broker answers, but {REFUSES_RESULTS}.")
-    except Unauthenticated, LimitReached:
-        pass  # A node that refuses the login, or has too many clients, is still answering.
+    except Unauthenticated, PermissionDenied, LimitReached:
+        pass  # A node that refuses this user, or has too many clients, is still answering.
     except Closed as error:
         return [error.message]
     return []

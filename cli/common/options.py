@@ -164,6 +164,7 @@ class Options:
         """
         from ...client.connection.base_connection import log
         from ...client.connection.io_loop import NOT_ATTEMPTED
+        from ...client.connection.socket import CLOSED_SOCKET_FILE
         from ...client.session.session import ONLY_REPLICAS
 
         was_silent = log.disabled
@@ -189,6 +190,7 @@ class Options:
                 f"no broker answers at {', '.join(endpoints)} within {self.connect_timeout_s:g} s",
                 (error.hint if any(map(is_ssh, endpoints)) else "")
                 or (refusal[0] if refusal else "")
+                or (CLOSED_SOCKET_FILE if CLOSED_SOCKET_FILE in error.hint else "")
                 or _hint_for_unknown_host(endpoints)
                 or _hint_for_other_logins(endpoints)
                 or _hint_for_moved_broker(endpoints)

@@ -73,7 +73,8 @@ def init(
     nodes listed in FILE and learns about the rest from them.
 
     With --systemd, each directory also gets a penstock.service file, which runs the broker as the user `penstock` with
-    minimal privileges. With --nodes or --join, the unit expects the directory at /etc/penstock on its host.
+    minimal privileges. Without logins, that broker serves other accounts only if you list them in system_users in
+    daemon.toml. With --nodes or --join, the unit expects the directory at /etc/penstock on its host.
 
     \b
     Examples:
@@ -126,6 +127,11 @@ def _write_units(directory: Path, is_copied: bool) -> None:
         f"To start it, run as root on its host: useradd --system penstock; chown -R penstock: {quoted_directory}; "
         f"install -m 644 {unit} /etc/systemd/system/; systemctl enable --now penstock"
     )
+    if not load(node_directories[0] / EXAMPLE).has_users:
+        output.print_note(
+            "The service will serve only root and the account penstock. List the accounts of your programs under "
+            f'[security] in {EXAMPLE}, as in system_users = ["www-data"], or set auth = true there'
+        )
 
 
 def _init_node(options: Options, directory: Path, node: int, force: bool) -> None:

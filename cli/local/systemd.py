@@ -41,8 +41,8 @@ OOMPolicy=continue
 User=penstock
 Group=penstock
 UMask=0077
-# The data. The other directory is for a socket: listen = "ipc:///run/penstock/socket". If the broker has users
-# (auth = true), all accounts of this machine may connect to it, with a key; otherwise only that of the broker.
+# The data. The other directory is for a socket: listen = "ipc:///run/penstock/socket". Programs of other accounts
+# need a login (auth = true in daemon.toml), or their account in system_users there. The same goes for a port.
 StateDirectory=penstock
 StateDirectoryMode=0700
 RuntimeDirectory=penstock
@@ -62,7 +62,7 @@ ProtectKernelTunables=yes
 ProtectProc=invisible
 NoNewPrivileges=yes
 CapabilityBoundingSet=
-# ZeroMQ looks at the network interfaces through netlink, and aborts if it cannot.
+# ZeroMQ looks at the network interfaces through netlink, and the broker asks it who has made a connection.
 RestrictAddressFamilies=AF_UNIX AF_INET AF_INET6 AF_NETLINK
 RestrictNamespaces=yes
 RestrictRealtime=yes

@@ -1,5 +1,6 @@
 """A raw socket to a broker, for code that must read or forward its bytes without libzmq."""
 
+import os
 import select
 import socket
 
@@ -28,6 +29,18 @@ def open_raw_socket(endpoint: str) -> socket.socket:
         connection.close()
         raise
     return connection
+
+
+def is_closed_socket_file(endpoint: str) -> bool:
+    """Return whether the permissions of a socket file or its directories keep this process from connecting."""
+    if not endpoint.startswith("ipc://"):
+        return False
+    path = parse(endpoint).path
+    try:
+        os.stat(path)
+    except OSError as error:
+        return isinstance(error, PermissionError)
+    return not os.access(path, os.W_OK)
 
 
 def _connect_through_ssh(endpoint: str) -> socket.socket:

@@ -20,6 +20,7 @@ from ...common.sockets.monitor import socket_event
 from ...common.text.endpoints import Endpoint, parse
 from ...common.text.ssh_addresses import is_ssh
 from .credentials import Credentials, diagnose_handshake
+from .plain_socket import is_closed_socket_file
 from .polling import Poll, watch
 from .ssh_link import SshLink, SshLogins
 
@@ -39,6 +40,10 @@ REASONS: dict[int, str] = {
     zmq.EVENT_HANDSHAKE_FAILED_PROTOCOL: "the other side does not speak the ZeroMQ protocol",
     zmq.EVENT_HANDSHAKE_FAILED_AUTH: "the handshake was refused",
 }
+CLOSED_SOCKET_FILE = (
+    "your system user may not open that socket file. If you should have access, the broker's owner can add users with "
+    "logins (auth = true under [security] in its daemon.toml), or list your account in system_users there"
+)
 CONNECTION_LIMIT_HINT = (
     "close some, or ask the broker's admin: its log names the limit, such as [limits] user_connections; after many "
     "wrong passwords from your address, wait a few seconds"
@@ -198,6 +203,8 @@ class NodeSocket:
             self._credentials.broken.pop(self.endpoint, None)
 
         reason = REASONS.get(kind, "")  # Only a successful handshake has no reason.
+        if kind == zmq.EVENT_CLOSED and is_closed_socket_file(self.endpoint):
+            return CLOSED_SOCKET_FILE
         # If ssh has failed, it knows the reason better than libzmq.
         if isinstance(search, SshLink) and reason:
             return search.failure_reason or reason

@@ -72,6 +72,14 @@ class KernelSocket(NamedTuple):
         with contextlib.suppress(OSError), self._open() as duplicate:
             duplicate.shutdown(socket.SHUT_RDWR)
 
+    def find_user(self, peer_users: system.PeerUsers) -> int | None:
+        """Return the id of the system user at the other end, or None if it is unknown or the connection is closed."""
+        try:
+            with self._open() as duplicate:
+                return peer_users.find(duplicate)
+        except OSError:
+            return None
+
     def count_bytes(self) -> ByteCounts:
         """Return the connection's counters, or zeros if it is closed."""
         try:

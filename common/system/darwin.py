@@ -347,6 +347,17 @@ def peer_pid(connection: socket.socket) -> int | None:
     return None
 
 
+class PeerUsers:
+    # The kernel does not tell who has the other end of a TCP connection, so every connection counts as the owner's.
+    # Only logins and the permissions of a socket file keep other users out.
+
+    def find(self, connection: socket.socket) -> int | None:
+        return os.geteuid()
+
+    def close(self) -> None:
+        pass
+
+
 @contextmanager
 def holding_name(name: str) -> Iterator[bool]:
     """Hold a name within the block, by binding a socket file. Yields False if the name could not be taken."""

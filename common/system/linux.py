@@ -40,6 +40,16 @@ _PR_SET_NAME: Final = 15
 _TITLE_BYTES: Final = 16
 _TCP_INFO_SIZE: Final = 136
 _COUNTERS_OFFSET: Final = 120  # The offset of tcpi_bytes_acked in `struct tcp_info`. tcpi_bytes_received follows it.
+# These come from sock_diag(7).
+_NETLINK_SOCK_DIAG: Final = 4
+_SOCK_DIAG_BY_FAMILY: Final = 20
+_NLM_F_REQUEST: Final = 1
+_ALL_BITS: Final = 0xFFFF_FFFF  # This stands for all states of a socket, and for any cookie.
+_TCP_LISTEN: Final = 10
+# `nlmsghdr` with its length, type and flags, and `inet_diag_req_v2` with its family, protocol, states and socket id.
+_DIAG_REQUEST: Final = struct.Struct("=IHH8x BBxxI 2s2s16s16s4xII")
+# `nlmsghdr` with its type, and `inet_diag_msg` with the socket's state, user and inode.
+_DIAG_REPLY: Final = struct.Struct("=4xH10x xB62xII")
 
 
 def require_linux(subject: str) -> None:
@@ -435,6 +445,56 @@ def peer_pid(connection: socket.socket) -> int | None:
     """Return the pid at the other end of a Unix socket, or None if it is unknown."""
     pid: int = struct.unpack_from("i", connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12))[0]
     return pid
+
+
+class PeerUsers:
+    """Asks the kernel which system user has the other end of a local connection. Only one thread may use it.
+
+    Its socket stays open, so that a lookup also works while the process has no free file descriptor.
+    """
+
+    def __init__(self) -> None:
+        self._netlink: socket.socket | None = None
+        with suppress(OSError):  # A sandbox may forbid netlink. The users of TCP connections are then unknown.
+            self._netlink = socket.socket(socket.AF_NETLINK, socket.SOCK_DGRAM, _NETLINK_SOCK_DIAG)
+
+    def find(self, connection: socket.socket) -> int | None:
+        """Return the id of the user at the other end, or None if it is unknown. Raises OSError."""
+        if connection.family == socket.AF_UNIX:
+            credentials = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12)
+            user: int = struct.unpack("iII", credentials)[1]
+            return user
+        if self._netlink is None or connection.family not in (socket.AF_INET, socket.AF_INET6):
+            return None
+
+        # The kernel queues its reply before `send` returns. If it finds no socket, the reply is an error message.
+        self._netlink.send(_build_peer_lookup(connection))
+        reply = self._netlink.recv(4096, socket.MSG_DONTWAIT)
+        if len(reply) < _DIAG_REPLY.size:
+            return None
+        kind, state, user, inode = _DIAG_REPLY.unpack_from(reply)
+
+        # A socket that its process has closed has no inode, and is reported as root's. If the socket is gone
+        # altogether, the kernel reports any socket that listens on its port.
+        is_other_end = kind == _SOCK_DIAG_BY_FAMILY and inode != 0 and state != _TCP_LISTEN
+        return user if is_other_end else None
+
+    def close(self) -> None:
+        if self._netlink is not None:
+            self._netlink.close()
+
+
+def _build_peer_lookup(connection: socket.socket) -> bytes:
+    """Return the netlink request for the one TCP socket that has the addresses of `connection` in reverse."""
+    family = connection.family
+    source_host, source_port, *_ = connection.getpeername()
+    target_host, target_port, *_ = connection.getsockname()
+    return _DIAG_REQUEST.pack(
+        _DIAG_REQUEST.size, _SOCK_DIAG_BY_FAMILY, _NLM_F_REQUEST,
+        family, socket.IPPROTO_TCP, _ALL_BITS,
+        source_port.to_bytes(2), target_port.to_bytes(2),
+        socket.inet_pton(family, source_host), socket.inet_pton(family, target_host), _ALL_BITS, _ALL_BITS,
+    )  # fmt: skip
 
 
 @contextmanager

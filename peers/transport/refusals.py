@@ -31,6 +31,7 @@ REMEDIES = {
     Objection.STRANGER: "if node {me} is new, set join = true in [cluster] and run `penstock cluster add {me}`",
     Objection.OTHER_LIST: "give all nodes the same list, and start them again",
 }
+KEYS_REMEDY = "give both the same list of [[cluster.peer]] with public keys, and security.curve = true"
 JOINING_REMEDY = "this is normal while a host joins; if it lasts, check that `penstock cluster status` lists both nodes"
 
 logger = logging.getLogger("penstock.transport")
@@ -78,9 +79,12 @@ class Refusals:
         if event == CLOSED and self._has_keys:
             reason = f"it has no key, or its key differs from the public_key that is listed here for node {node}"
             remedy = "correct the list: `penstock init` shows the key on that node"
-        elif event in (CLOSED, PROTOCOL):
+        elif event == CLOSED:
+            reason = "only one of the two nodes uses keys, or it does not admit the system user of this node"
+            remedy = f"{KEYS_REMEDY}; or run both as one system user"
+        elif event == PROTOCOL:
             reason = "only one of the two nodes uses keys"
-            remedy = "give both the same list of [[cluster.peer]] with public keys, and security.curve = true"
+            remedy = KEYS_REMEDY
         elif status == REMOVED:
             reason = f"the cluster has removed the node with the key of node {self._node}"
             remedy = (

@@ -23,7 +23,7 @@ and finds the peers that no longer answer ZeroMQ's pings.
 
 import contextlib
 import time
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 import zmq
@@ -42,6 +42,7 @@ from .message_filter import MessageFilter
 from .messages import IdentityMessage
 from .named_hosts import NamedHosts
 from .node_identity import NodeIdentities, Objection
+from .owner_guard import OwnerGuard
 from .ready_sockets import ReadySockets
 from .refusals import AUTH, FAILURES, PROTOCOL, Refusals
 from .subscribers import Subscribers
@@ -102,12 +103,14 @@ class PeerTransport:
         frame_max: int = FRAME_MAX,
         entry_cache: EntryCache | None = None,
         keys: KeyPair | None = None,
+        system_users: Sequence[str | int] = (),
     ) -> None:
         """Open the sockets. Raises CannotListen if an endpoint cannot be bound.
 
         `peers` may include this node, which is ignored. A peer that answers no ZeroMQ heartbeat for `election_ms`
         counts as lost. A frame over `frame_max` bytes closes its connection. If `keys` is given, traffic is encrypted
-        and only nodes with a known public key are admitted.
+        and only nodes with a known public key are admitted. Otherwise only this process's user, root and `system_users`
+        may connect.
         """
         self.cluster = cluster
         self.node = node
@@ -147,7 +150,7 @@ class PeerTransport:
         self.refusals = Refusals(node, keys is not None)
         self._hosts = NamedHosts()
         self._authenticator: ZapAuthenticator | None = None
-        self._guard = HandshakeGuard(context, election_ms)
+        self._guard = OwnerGuard(context, system_users) if keys is None else HandshakeGuard(context, election_ms)
 
         try:
             self._open_sockets(keys is not None)
@@ -161,10 +164,7 @@ class PeerTransport:
             raise
 
     def _open_sockets(self, has_keys: bool) -> None:
-        """Create the ROUTER and XPUB sockets without binding them.
-
-        With keys, also set up authentication and its guard.
-        """
+        """Create the ROUTER and XPUB sockets without binding them, and set up their guard and authentication."""
         if has_keys:
             self._authenticator = ZapAuthenticator(self._sockets.open(zmq.REP, QUEUE_MAX), self._on_key_refused)
             self._watch(self._authenticator.socket, self._answer_zap)
@@ -177,10 +177,9 @@ class PeerTransport:
         self._pub = self._sockets.open(zmq.XPUB, BROADCASTS_MAX)
         self._pub.setsockopt(zmq.XPUB_VERBOSE, 1)  # Report every connection's subscription, not only the first.
 
-        if has_keys:  # The guard limits unauthenticated connections, so it is pointless without keys.
-            self._guard.watch(self._router)
-            self._guard.watch(self._pub)
-            self._guard.start()
+        self._guard.watch(self._router)
+        self._guard.watch(self._pub)
+        self._guard.start()
 
     def _listen(self, listen: str, publish: str, keys: KeyPair | None) -> PeerAddress:
         has_keys = keys is not None
@@ -362,7 +361,7 @@ class PeerTransport:
         `drained` is set to False.
         """
         received: list[PeerMessage] = []
-        # Re-raise an error that has stopped the handshake guard's thread.
+        # Re-raise an error that has stopped the guard's thread.
         if self._guard.fault is not None:
             raise self._guard.fault
         self._now_ms = now_ms

@@ -251,7 +251,7 @@ def test_a_node_without_keys_among_others_is_reported_by_both(make: Make, monkey
         "only one of the two nodes uses keys",
         "it has no key, or its key differs from the public_key that is listed here for node 2",
     )
-    assert two.transport.refusals.reasons == {1: "only one of the two nodes uses keys"}
+    assert two.transport.refusals.reasons[1].startswith("only one of the two nodes uses keys")
 
 
 def test_a_peer_that_gets_its_keys_later_is_connected(make: Make) -> None:

@@ -21,6 +21,8 @@ pytestmark = [
 START = "PATH=/opt/penstock/bin:$PATH; cd /\n"
 INSTALL = r"""
 sed -i -e 's/^# tasks = \["penstock.*/tasks = ["model"]/' /etc/penstock/daemon.toml
+useradd shop
+sed -i -e 's/^system_users = \[\]/system_users = ["shop"]/' /etc/penstock/daemon.toml
 cat >"$(python -c 'import site; print(site.getsitepackages()[0])')/model.py" <<'END'
 import logging, math, tempfile, penstock
 
@@ -45,6 +47,9 @@ journalctl -u penstock -p warning -o cat | sed 's/^/journal: /'
 penstock job logs model/1 | sed 's/^/log: /'
 
 useradd -m ana
+for user in shop ana; do
+    sudo -u $user /opt/penstock/bin/penstock --timeout 2m queue list 2>&1 | sed "s/^/$user: /"
+done
 loginctl enable-linger ana
 for _ in $(seq 100); do [ -S "/run/user/$(id -u ana)/bus" ] && break; sleep 1; done
 sudo -u ana XDG_RUNTIME_DIR="/run/user/$(id -u ana)" sh -c \
@@ -79,6 +84,8 @@ def test_both_services_run_their_jobs_and_survive_a_power_cut(tmp_path):
     assert "results: 2 2.0" in first, first
     assert "service: active" in first, first
     assert re.search(r"pool: .*model", first), first
+    assert re.search(r"shop: model", first), first
+    assert re.search(r"ana: .*serves the system user penstock, but not ana", first), first
     journal = "\n".join(re.findall(r"journal: (.*)", first))
     assert "the grid is coarse" in journal, first
     assert "an input is missing" in journal, first
