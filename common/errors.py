@@ -45,12 +45,17 @@ class AlreadyExists(PenstockError):
 
     Attributes:
         job: The id (`QUEUE/OFFSET`) of the job that has the deduplication id. It is `None` for a name, or if the job
-            belongs to another user.
+            belongs to another user or tenant.
+        is_of_other_tenant: Whether the job with that id belongs to another tenant. The refused job is then no
+            duplicate, and its work has not been done.
     """
 
-    def __init__(self, message: str, hint: str = "", job: str | None = None) -> None:
+    is_of_other_tenant: bool = False
+
+    def __init__(self, message: str, hint: str = "", job: str | None = None, is_of_other_tenant: bool = False) -> None:
         super().__init__(message, hint)
         self.job = job
+        self.is_of_other_tenant = is_of_other_tenant
 
 
 class NotFound(PenstockError):
@@ -288,6 +293,11 @@ def visible(text: str) -> str:
     return _UNSAFE.sub(lambda match: f"\\u{ord(match[0]):04x}", text)
 
 
+def is_duplicate(error: BaseException | None) -> bool:
+    """Return whether an error refuses a message only because the queue has it already, so that nothing is lost."""
+    return isinstance(error, AlreadyExists) and not error.is_of_other_tenant
+
+
 def to_body(error: PenstockError) -> dict[str, Any]:
     """Return the body of the reply that reports this error, including the extra attributes of some error classes."""
     body: dict[str, Any] = {"message": error.message, "hint": error.hint, "retryable": error.retryable}
@@ -299,6 +309,8 @@ def to_body(error: PenstockError) -> dict[str, Any]:
             body["machine"] = error.machine
     if isinstance(error, AlreadyExists) and error.job is not None:
         body["job"] = error.job
+    if isinstance(error, AlreadyExists) and error.is_of_other_tenant:
+        body["other_tenant"] = True
     if isinstance(error, LeaseLost) and error.ranges:
         body["ranges"] = error.ranges
     if isinstance(error, Conflict):
@@ -318,7 +330,7 @@ def from_body(code: str, body: Mapping[str, Any]) -> PenstockError:
     if error_class is NotPrimary:
         return NotPrimary(message, hint, body.get("endpoint"), str(body.get("key", "")), str(body.get("machine", "")))
     if error_class is AlreadyExists:
-        return AlreadyExists(message, hint, body.get("job"))
+        return AlreadyExists(message, hint, body.get("job"), body.get("other_tenant") is True)
     if error_class is LeaseLost:
         return LeaseLost(message, hint, body.get("ranges", ()))
     if error_class is Conflict:

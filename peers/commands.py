@@ -756,7 +756,8 @@ class Restore(NamedTuple):
 
     `first` is the next offset of the queue or topic here. Offsets that are not in `messages` have already finished.
     `records` holds the fields of each `JobRecord`, with a count and wall clock times. `saved` holds (offset, name)
-    pairs, and `ids` holds (id, offset, until_ms). The payload holds the bodies of `messages`, `ended` and `saved`.
+    pairs, and `ids` holds (id, offset, until_ms), followed by the tenant if protocol 8 has recorded it. The payload
+    holds the bodies of `messages`, `ended` and `saved`.
     """
 
     queue: str
@@ -766,7 +767,7 @@ class Restore(NamedTuple):
     ended: tuple[EndedJobs, ...]
     records: tuple[tuple[Any, ...], ...]
     saved: tuple[tuple[int, str], ...]
-    ids: tuple[tuple[str, int, int], ...]
+    ids: tuple[tuple[Any, ...], ...]
     groups: tuple[StoredGroup, ...]
     total: int  # The number of bodies in the payload.
     plain: bool  # Whether the payload has no headers.

@@ -21,6 +21,7 @@ from .limits import DELAY_MAX_MS, ID_MAX, OFFSET_MAX, PARENTS_MAX, PRIORITY_MAX,
 from .queue_options import OPTIONS
 
 PARENT = Row(queue=QueueName(SEE), first_offset=Integer(0, OFFSET_MAX), count=Integer(1, OFFSET_MAX))
+NO_TENANT = ""  # Stands for the jobs without a tenant wherever tenants are compared.
 
 
 class Tenant(Text):

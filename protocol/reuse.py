@@ -31,3 +31,4 @@ class Stored(StrEnum):
     OLD = "old"
     RETRIED = "retried"
     OTHER_CODE = "other_code"
+    OTHER_TENANT = "other_tenant"

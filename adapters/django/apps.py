@@ -22,7 +22,14 @@ class PenstockConfig(AppConfig):
         from .event_loop import in_request
 
         defaults.outbox = outbox  # Jobs that are enqueued inside a transaction go into the outbox table.
-        context.call_hook = in_request  # `on_enqueue` hooks run in the thread that has the request's connections.
+        # `on_enqueue` hooks run in the thread that has the request's connections.
+        if self.apps.is_installed("django_tenants"):
+            from . import schema_choices, tenants
+
+            schema_choices.install()
+            context.call_hooks = tenants.call_hooks_in_schema
+        else:
+            context.call_hooks = lambda run_hooks, has_tenant: in_request(run_hooks)
 
         # TENANT_APPS and SHARED_APPS are settings of django-tenants.
         if any(app.startswith(self.name) for app in getattr(settings, "TENANT_APPS", ())):

@@ -11,6 +11,7 @@ from django.db import connections
 
 from ...compute.tasks.current_job import CurrentJob
 from ...compute.tasks.hooks import Hook
+from .schema_choices import start_in_public
 
 # The connections of a `TestCase`, whose rows no other connection can see.
 _test_connections: Final = ContextVar[Sequence[Any]]("penstock test connections", default=())
@@ -80,6 +81,7 @@ async def _refresh_in_loop() -> AsyncIterator[None]:
 
 
 def fresh_connections(job: CurrentJob | None = None) -> Any:
+    start_in_public()
     try:
         asyncio.get_running_loop()
     except RuntimeError:

@@ -8,7 +8,6 @@ from collections.abc import Awaitable, Callable, Iterator
 from concurrent.futures import Executor, wait
 from contextlib import contextmanager
 from contextvars import copy_context
-from functools import partial
 from typing import Any, Final, cast
 
 from asgiref.sync import AsyncToSync, SyncToAsync, async_to_sync, sync_to_async
@@ -16,7 +15,6 @@ from django.db import connections
 
 from ...common.errors import Timeout
 from ...compute.tasks.current_job import cancellable
-from .tenants import get_tenants, warn_of_outer_schema, with_tenants
 
 BUSY_TIMEOUT_S: Final = 5.0
 
@@ -57,18 +55,7 @@ def _has_connections(thread: Executor | None) -> bool:
     """Return whether this thread has a transaction, or is itself the `thread` that runs the queries."""
     blocks = (block for connection in connections.all(initialized_only=True) for block in connection.atomic_blocks)
     threads = *getattr(thread, "_threads", ()), getattr(thread, "_work_thread", None)
-    if threading.current_thread() in threads:
-        return True
-    if has_transaction := not all(block._from_testcase for block in blocks):
-        warn_of_outer_schema()
-    return has_transaction
-
-
-def _with_schema[T](function: Callable[[], T]) -> Callable[[], T]:
-    """Wrap a function so that it has the schema of the code that has called `asyncio.run`, in any thread."""
-    with _hide_loop():  # The code around the loop of an ASGI server belongs to no request.
-        outer_tenants = {} if SyncToAsync.thread_sensitive_context.get(None) else get_tenants()
-    return partial(with_tenants, function, outer_tenants, get_tenants())
+    return threading.current_thread() in threads or not all(block._from_testcase for block in blocks)
 
 
 async def await_in_request[T](function: Callable[[], T]) -> T:
@@ -78,7 +65,6 @@ async def await_in_request[T](function: Callable[[], T]) -> T:
 
     # Run the function here if this thread has the connections, as when a transaction surrounds `asyncio.run`.
     thread = _find_query_thread()
-    function = _with_schema(function)
     with _hide_loop():
         if _has_connections(thread):
             return function()
@@ -98,7 +84,6 @@ def in_request[T](function: Callable[[], T], is_optional: bool = False) -> T:
 
     # Run the function here if this thread has the connections, as when a transaction surrounds `asyncio.run`.
     thread = _find_query_thread()
-    function = _with_schema(function)
     with _hide_loop():
         if _has_connections(thread):
             return function()

@@ -98,7 +98,8 @@ def relay_after_commit(row: OutboxJob) -> None:
         # `replaces` is the deduplication id of a job that replaces any earlier job with that id.
         if row.replaces:
             for older in rows.filter(queue=row.queue, replaces=row.replaces, pk__lt=row.pk).order_by("pk"):
-                relay(older)
+                if call_of(older).options.get("tenant") == call_of(row).options.get("tenant"):
+                    relay(older)
         relay(row)
     except (PenstockError, DatabaseError) as error:
         if isinstance(error, _UNREACHABLE):
@@ -183,7 +184,7 @@ def _submit(client: Client, row: OutboxJob, call: Call) -> Job | str:
         except Conflict:  # The token's row exists, so an earlier attempt has submitted the job.
             pass
         except AlreadyExists as error:
-            if error.job is None:
+            if error.job is None:  # The id is another user's or tenant's, so the job is no duplicate.
                 raise
             if id != row.token and call.options.get("if_exists") != "return":
                 log.warning("%s was not submitted: %s", row, error.message)

@@ -1,59 +1,92 @@
-"""Keeps the schema of django-tenants when a coroutine enqueues a job.
+"""Shows the `on_enqueue` hooks the schema of django-tenants that their caller has chosen, or refuses the job.
 
-A schema belongs to a connection. A coroutine, the synchronous code around its `asyncio.run`, and the thread that runs
-its queries each have connections of their own, and the `on_enqueue` hooks see only one of these sets.
+The hooks run in the thread that has the caller's database connections. A connection whose schema nobody has set gets
+the caller's schema while they run. If the schema is in doubt, a hook that asks for it raises an error.
 """
 
-from collections.abc import Callable, Mapping
+import threading
+from collections.abc import Callable
 from contextlib import ExitStack
-from typing import Any
+from contextvars import Context
+from functools import partial
+from typing import Any, Final
 
-from django.conf import settings
 from django.db import connections
+from django.utils.connection import ConnectionProxy
 
-from ...common.warnings import warn_once
+from ...common.errors import InvalidArgument
+from . import schema_choices
+from .event_loop import in_request, is_in_loop
+from .schema_choices import Tenants, get_chosen, is_public, is_untouched
+
+THREAD_HINT: Final = (
+    "pass `schema = connection.schema_name` to the thread, and write there `with schema_context(schema): "
+    "task.enqueue()`, also for the public schema"
+)
+COROUTINE_HINT: Final = (
+    "choose the schema and enqueue the job in one function, as in `with schema_context(schema): task.enqueue()`, "
+    "and call it with sync_to_async from a coroutine"
+)
 
 
-def get_tenants() -> dict[str, Any]:
-    """Return the tenant of each of the caller's connections that is not in the public schema."""
-    public = getattr(settings, "PUBLIC_SCHEMA_NAME", "public")
-    initialized = connections.all(initialized_only=True)
-    return {
-        connection.alias: connection.tenant
-        for connection in initialized
-        if hasattr(connection, "set_tenant") and connection.schema_name != public
-    }
+def call_hooks_in_schema(run_hooks: Callable[[], object], has_tenant: bool) -> None:
+    """Run the `on_enqueue` hooks in the caller's schema. `has_tenant` says that the caller has given the option."""
+    is_main = threading.current_thread() is threading.main_thread() and not is_in_loop()
+    in_request(partial(_call_in_schema, run_hooks, get_chosen(), is_main, has_tenant))
 
 
-def warn_of_outer_schema() -> None:
-    """Say that a job gets the schema from around the event loop. The coroutine may have chosen another."""
-    if any(hasattr(connection, "set_tenant") for connection in connections.all(initialized_only=True)):
-        warn_once(
-            "a job from inside asyncio.run gets the schema of the code around that call, whichever schema the "
-            "coroutine's queries use: with async_to_sync instead of asyncio.run, they share one schema"
+def _call_in_schema(run_hooks: Callable[[], object], chosen: Tenants | None, is_main: bool, has_tenant: bool) -> None:
+    with ExitStack() as stack:
+        for connection in connections.all():
+            if not hasattr(connection, "set_tenant"):
+                continue
+            alias = connection.alias
+            if chosen and alias in chosen and is_untouched(connection):
+                # The switches run in contexts of their own, so that they do not count as the caller's choices.
+                stack.callback(Context().run, connection.set_tenant, connection.tenant)
+                Context().run(connection.set_tenant, chosen[alias])
+            elif not has_tenant and (doubt := _find_doubt(connection, chosen, is_main)) is not None:
+                stack.callback(connections.__setitem__, alias, connection)
+                connections[alias] = _DoubtfulConnection(connection, doubt)
+        run_hooks()
+
+
+def _find_doubt(connection: Any, chosen: Tenants | None, is_main: bool) -> InvalidArgument | None:
+    """Return the reason why the schema of a connection may not be the caller's, or None if it is."""
+    schema = connection.schema_name
+    if chosen and (tenant := chosen.get(connection.alias)) is not None:
+        if tenant.schema_name == schema:
+            return None
+        return InvalidArgument(
+            f"the job's schema is unclear: its caller has chosen {tenant.schema_name!r}, but runs its queries in "
+            f"{schema!r}, because Django runs the queries of coroutines on the connection of another thread",
+            COROUTINE_HINT,
         )
 
+    if is_main:  # No other caller shares this connection.
+        return None
+    if not is_public(schema):
+        return InvalidArgument(
+            f"the job's schema is unclear: its caller has chosen none, and other code has left {schema!r} on the "
+            "connection of this thread",
+            COROUTINE_HINT,
+        )
+    if chosen is None and schema_choices.has_used_tenant:
+        return InvalidArgument(
+            "the job's schema is unknown, because a thread does not get the schema of the code that uses it",
+            THREAD_HINT,
+        )
+    return None
 
-def with_tenants[T](function: Callable[[], T], outer_tenants: Mapping[str, Any], loop_tenants: Mapping[str, Any]) -> T:
-    """Call a function with the tenants from outside the event loop, unless this thread has tenants of its own.
 
-    Both mappings give the tenant for each database alias: `outer_tenants` for the code around `asyncio.run`, and
-    `loop_tenants` for the coroutine. The `loop_tenants` only cause a warning, because concurrent requests may share a
-    coroutine's connections.
-    """
-    with ExitStack() as stack:
-        # Switch the connections that are in the public schema to the outer tenant, until the function has returned.
-        for alias in outer_tenants.keys() - get_tenants().keys():
-            stack.callback(connections[alias].set_tenant, connections[alias].tenant)
-            connections[alias].set_tenant(outer_tenants[alias])
-            warn_of_outer_schema()
+class _DoubtfulConnection(ConnectionProxy):
+    """A connection that raises an error instead of telling its schema. Hooks that do not ask for it still work."""
 
-        # Warn if a connection ends up in another schema than the caller has chosen. The coroutine's choice counts
-        # over the choice of the code around it.
-        for alias, tenant in {**outer_tenants, **loop_tenants}.items():
-            if (schema := connections[alias].schema_name) != tenant.schema_name:
-                warn_once(
-                    f"a coroutine runs its queries and on_enqueue hooks in the schema {schema!r}, not in "
-                    f"{tenant.schema_name!r}: choose the schema and enqueue the job inside sync_to_async"
-                )
-        return function()
+    def __init__(self, connection: Any, doubt: InvalidArgument) -> None:
+        super().__init__({connection.alias: connection}, connection.alias)
+        object.__setattr__(self, "_doubt", doubt)  # The proxy passes other assignments on.
+
+    def __getattr__(self, name: str) -> Any:
+        if name in ("schema_name", "tenant"):
+            raise self._doubt
+        return super().__getattr__(name)

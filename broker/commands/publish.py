@@ -5,6 +5,7 @@ task and resources each job needs. A queue has a single consumer group, `groups[
 tells a queue from an earlier queue with the same name.
 """
 
+from collections.abc import Mapping
 from itertools import groupby
 from typing import Any, NamedTuple
 
@@ -12,9 +13,10 @@ from ...common.errors import AlreadyExists, InvalidArgument
 from ...peers import commands as cmd
 from ...peers.entry import Entry
 from ...protocol.incarnations import INCARNATION, INCARNATIONS
+from ...protocol.message_options import NO_TENANT
 from ...protocol.queue_options import DROP_OLDEST, QUEUE
 from ...protocol.reuse import SAVED_VALUES
-from ...protocol.version import RESULTS_PROTOCOL
+from ...protocol.version import KEEPING_PROTOCOL, RESULTS_PROTOCOL
 from ..queues.message_ids import KnownId
 from ..queues.message_ranges import AWAITING_PARENTS, NEVER, READY, Extent, PendingRange, Span
 from ..queues.queue import Queue
@@ -22,6 +24,7 @@ from ..queues.submitters import Submitter, user_of
 from ..queues.wall_clock import MOMENT
 from ..state.sessions import Body
 from ..state.state import State
+from ..state.tenant_claims import is_foreign_id, make_foreign_id_error
 from .continued_calls import take_over_saved_values
 from .dependencies import CANCEL, check_parents, wait_for_parents
 from .endings import check_room, drop_oldest, make_room
@@ -154,9 +157,8 @@ def add(
         state.emit("job.queued", queue.name, first, count)
         if properties is not None:
             # Reserve the deduplication ids, and apply the priority, delay, TTL and dependencies.
-            until_ms = state.stamp_ms + options.unique_ms
-            for position, id in enumerate(properties.get("ids", ())):
-                queue.message_ids.put(id, KnownId(first + position, until_ms, until_ms))
+            if "ids" in properties:
+                _reserve_ids(state, queue, first, properties)
             add_to_pending(
                 state,
                 queue,
@@ -169,6 +171,14 @@ def add(
         # If the batch is larger than the queue's limit, only its last messages are kept.
         drop_oldest(state, queue, 0, None)
     return first
+
+
+def _reserve_ids(state: State, queue: Queue, first: int, properties: Mapping[str, Any]) -> None:
+    """Store the deduplication ids of a batch whose first message has the offset `first`."""
+    until_ms = state.stamp_ms + queue.options.unique_ms
+    tenant = properties.get("tenant", NO_TENANT) if state.protocol >= KEEPING_PROTOCOL else None
+    for offset, id in enumerate(properties["ids"], first):
+        queue.message_ids.put(id, KnownId(offset, until_ms, until_ms, tenant))
 
 
 def add_all(state: State, entry: Entry, batches: list[cmd.AppendMessages], bodies: Bodies) -> list[int]:
@@ -198,18 +208,41 @@ def check(state: State, queue: Queue, properties: dict[str, Any]) -> None:
         )
     # A deduplication id must not be in use by another job.
     for id in properties.get("ids", ()):
-        if (offset := holder_of(state, queue, id)) is not None:
-            job = f"{queue.name}/{offset}"
+        if (known_id := find_held_id(state, queue, id)) is not None:
+            # A client takes the refusal below for a duplicate, so a foreign id anywhere in the batch comes first.
+            check_id_tenants(state, queue, properties)
+            job = f"{queue.name}/{known_id.offset}"
             raise AlreadyExists(f"the id {id!r} belongs to job {job}", "use that job, or choose another id", job)
     check_parents(state, properties.get("after", ()))
 
 
+def check_id_tenants(state: State, queue: Queue, properties: Mapping[str, Any]) -> None:
+    """Raise AlreadyExists if a job of another tenant holds one of the deduplication ids of a batch."""
+    if (id := find_foreign_id(state, queue, properties)) is not None:
+        raise make_foreign_id_error(id)
+
+
+def find_foreign_id(state: State, queue: Queue, properties: Mapping[str, Any]) -> str | None:
+    """Return the first deduplication id of a batch that a job of another tenant holds, or None."""
+    tenant = properties.get("tenant", NO_TENANT)
+    for id in properties["ids"]:
+        if (known_id := find_held_id(state, queue, id)) is not None and is_foreign_id(state, queue, known_id, tenant):
+            return str(id)
+    return None
+
+
 def holder_of(state: State, queue: Queue, id: str) -> int | None:
     """Return the offset of the message that holds a deduplication id, or None if the id is free."""
+    known_id = find_held_id(state, queue, id)
+    return None if known_id is None else known_id.offset
+
+
+def find_held_id(state: State, queue: Queue, id: str) -> KnownId | None:
+    """Return the record of a deduplication id, or None if the id is free."""
     known_id = queue.message_ids.find(id)
     if known_id is None or (state.stamp_ms >= known_id.until_ms and queue.groups[""].has_ended(known_id.offset)):
         return None
-    return known_id.offset
+    return known_id
 
 
 def select_stored_properties(properties: dict[str, Any], state: State) -> dict[str, Any]:

@@ -26,6 +26,7 @@ def replace(state: State, entry: Entry, command: cmd.Replace) -> Body:
     user = state.user_in(entry.session)
 
     # Run all checks before changing anything. The id is left out of `publish.check`, because it may be in use.
+    publish.check_id_tenants(state, queue, properties)
     old_offset = _find_unfinished_holder(queue, id)
     # `run_at(...)[0]` is the record of who submitted the old job.
     if old_offset is not None and user_of(queue.submitters.run_at(old_offset)[0].submitter) != user:

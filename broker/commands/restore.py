@@ -203,7 +203,7 @@ def _check_parts(queue: Queue, command: cmd.Restore, parts: list[Part]) -> None:
         )
 
     # Job records and deduplication ids must not refer to later offsets.
-    ends = [first + count for first, count, *_ in command.records] + [offset + 1 for _, offset, _ in command.ids]
+    ends = [first + count for first, count, *_ in command.records] + [offset + 1 for _, offset, *_ in command.ids]
     if max(ends, default=0) > command.end:
         raise InvalidArgument(f"a record or id refers to offset {max(ends) - 1}", f"the jobs end at {command.end}")
 
@@ -293,9 +293,9 @@ def _add_saved_values(state: State, queue: Queue, entry: Entry, command: cmd.Res
 
 def _add_message_ids(queue: Queue, command: cmd.Restore, translator: _Translator) -> None:
     """Store the deduplication ids, converting their expiry times to log time."""
-    for id, offset, until_ms in command.ids:
+    for id, offset, until_ms, *tenant in command.ids:
         expires_ms = translator.expires_ms(until_ms)
-        queue.message_ids.put(id, KnownId(offset, expires_ms, expires_ms))
+        queue.message_ids.put(id, KnownId(offset, expires_ms, expires_ms, *tenant))
 
 
 def _skip_to(state: State, queue: Queue, end: int, status: str = JobStatus.DONE) -> None:

@@ -40,7 +40,7 @@ SEPARATELY_COUNTED = frozenset(op for op, operation in OPERATIONS.items() if ope
 # Operations on messages, rows and saved values, which are never recorded in the audit log.
 DATA = ("append", "call", "transact", "hold", "job_save", "job_keep", "reclaim", "value_put", "value_release")
 # Request arguments that contain user data. They are omitted from audit records.
-CONTENTS = {*MESSAGE, "messages", "ended", "records", "saved", "ids", "groups", "answers"}
+CONTENTS = {*MESSAGE, "messages", "ended", "records", "saved", "ids", "tenant_ids", "groups", "answers"}
 RECORDED = frozenset(
     op for op, operation in OPERATIONS.items() if operation.is_counted and operation.rule != HOLDER and op not in DATA
 )

@@ -302,7 +302,12 @@ class Reader:
                         yield {"saved": f"{queue.name}/{record.saved.first}", "name": name, "body": value}
 
         for id, known_id in queue.message_ids.all():
-            yield {"id": id, "job": f"{queue.name}/{known_id.offset}", "until_ms": self.to_wall_ms(known_id.until_ms)}
+            yield {
+                "id": id,
+                "job": f"{queue.name}/{known_id.offset}",
+                "until_ms": self.to_wall_ms(known_id.until_ms),
+                **({} if known_id.tenant is None else {"tenant": known_id.tenant}),
+            }
 
     def _describe_arrays(self, queue: Queue) -> list[Record]:
         """Describe the job arrays of a queue. They precede its jobs, so that no result expires during an import."""

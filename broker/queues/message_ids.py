@@ -8,6 +8,8 @@ from collections.abc import Iterator
 from hashlib import sha256
 from typing import Final, NamedTuple
 
+import msgpack
+
 from ..rows.cells import ID_RECHECK, MESSAGE_ID
 from ..rows.row_store import RowKind, Rows, RowStore, fields_of
 
@@ -26,16 +28,22 @@ def _key(id: str) -> bytes:
 class KnownId(NamedTuple):
     """A deduplication id that belongs to the message at `offset`.
 
-    The id is refused until `until_ms`. At `recheck_ms`, the primary checks whether it can be forgotten.
+    The id is refused until `until_ms`. At `recheck_ms`, the primary checks whether it can be forgotten. `tenant`
+    is the message's tenant, or "" if it has none. It is None for an id from before `KEEPING_PROTOCOL`.
     """
 
     offset: int
     until_ms: int
     recheck_ms: int
+    tenant: str | None = None
+
+    def pack(self) -> bytes:
+        packed: bytes = msgpack.packb(self[:3] if self.tenant is None else self)
+        return packed
 
 
 IDS: Final = RowKind(
-    "cells", MESSAGE_ID, lambda raw: KnownId(*fields_of(raw)), weight=2, due_prefix=ID_RECHECK,
+    "cells", MESSAGE_ID, lambda raw: KnownId(*fields_of(raw)), KnownId.pack, weight=2, due_prefix=ID_RECHECK,
     due_ms=lambda known_id: known_id.recheck_ms,
 )  # fmt: skip
 

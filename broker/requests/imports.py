@@ -71,6 +71,8 @@ def _propose_restore(args: Args, payload: bytes | None, bounds: Bounds) -> Propo
 
     # The remaining arguments become fields of the command as they are.
     fields = {name: value for name, value in args.items() if name not in (*DETAILS, INCARNATION, "admins")}
+    id_length = 4 if bounds.state.protocol >= KEEPING_PROTOCOL else 3  # Earlier protocols store no tenant with an id.
+    fields["ids"] += tuple([row[:id_length] for row in fields.pop("tenant_ids")])
     fields |= {"messages": tuple(messages), "ended": tuple(ended), "details": details}
     command = cmd.Restore(**fields, total=total, plain=headers is None)
     return Proposal(command, raw)

@@ -6,6 +6,7 @@ from typing import Any, Final
 from ...common.errors import NotFound
 from ...protocol.job_status import JobStatus
 from ...protocol.limits import RANGES_MAX, REASON_LISTED_MAX
+from ...protocol.reuse import Stored
 from ..commands.publish import holder_of
 from ..queues.outcomes import BLOCK
 from ..state.access import Caller
@@ -14,6 +15,7 @@ from ..state.state import State
 from ..state.status_runs import without_outcome
 from .job_details import dependents_of, describe_job, read_whole_message
 from .job_outcomes import pack_single_body
+from .older_claims import Claims
 from .payload_reader import PayloadReader, ReadResult
 from .permissions import is_submitted_by, only_visible_user
 from .proposals import Args
@@ -138,13 +140,25 @@ def _truncate_reason(info: dict[str, Any]) -> dict[str, Any]:
 def find_jobs(state: State, args: Args, now_ms: int, payload: PayloadReader, caller: Caller | None) -> ReadResult:
     """Return the offset of the job that holds each deduplication id, or None if the caller can see no such job.
 
-    With `reuse_ms`, report instead which jobs have results that are recent enough to reuse.
+    With `reuse_ms`, report instead which jobs have results that are recent enough to reuse. With `tenant`, the jobs of
+    other tenants are left out.
     """
     queue = job_queue(state, args["queue"])
-    if (age_ms := args.get("reuse_ms")) is not None:
-        return ReadResult(find_reusable(state, queue, args["ids"], age_ms, now_ms, payload, caller))
-
     offsets = [holder_of(state, queue, id) for id in args["ids"]]
+    foreign_indexes = []
+    if (tenant := args.get("tenant")) is not None:
+        claims = Claims(payload)
+        for index, id in enumerate(args["ids"]):
+            if offsets[index] is not None and claims.is_foreign(queue, id, tenant):
+                offsets[index] = None
+                foreign_indexes.append(index)
+
+    if (age_ms := args.get("reuse_ms")) is not None:
+        reply = find_reusable(state, queue, offsets, age_ms, now_ms, payload, caller)
+        for index in foreign_indexes:
+            reply["stored"][index] = Stored.OTHER_TENANT
+        return ReadResult(reply)
+
     user = only_visible_user(caller, queue.name)
     if user is not None:  # The caller may see only its own jobs.
         # Sort the offsets, because adjacent jobs are read from disk together.

@@ -10,7 +10,6 @@ from ...protocol.job_needs import kind_of
 from ...protocol.job_status import JobStatus
 from ...protocol.reuse import INPUTS, LOOKUPS_MAX, OTHER_CODE, TESTING_WORKER, Stored
 from ..commands.continued_calls import find_leftover_values
-from ..commands.publish import holder_of
 from ..queues.message_ranges import Outcome, SavedValues
 from ..queues.queue import Queue
 from ..state.access import Caller
@@ -46,13 +45,15 @@ class _Findings(NamedTuple):
 def find_reusable(
     state: State,
     queue: Queue,
-    ids: Sequence[str],
+    offsets: Sequence[int | None],
     age_ms: int,
     now_ms: int,
     payloads: PayloadReader,
     caller: Caller | None,
 ) -> dict[str, Any]:
-    """Return the offset and the `Stored` state for each id. `age_ms` is the greatest age of a result.
+    """Return the offset and the `Stored` state for each id, given the `offsets` of the jobs that hold the ids.
+
+    `age_ms` is the greatest age of a result.
 
     `saved` in the reply lists the failed jobs that have saved a value within that time. `terms` has a row for each
     unfinished job, with which the client decides whether to join the job. `inputs` lists the jobs that have saved a
@@ -60,11 +61,9 @@ def find_reusable(
 
     Jobs of other users count as missing, even for an admin. Otherwise anyone who may push could plant a result.
     """
-    if len(ids) > LOOKUPS_MAX:
-        raise InvalidArgument(f"ids has {len(ids)} items", f"with reuse_ms, give at most {LOOKUPS_MAX}")
-    state.work += len(ids)
-    # The holder of a deduplication id is the offset of the job that has it, or None.
-    offsets = [holder_of(state, queue, id) for id in ids]
+    if len(offsets) > LOOKUPS_MAX:
+        raise InvalidArgument(f"ids has {len(offsets)} items", f"with reuse_ms, give at most {LOOKUPS_MAX}")
+    state.work += len(offsets)
     holders = sorted({holder for holder in offsets if holder is not None})
     findings = _examine_jobs(state, queue, holders, now_ms - age_ms, now_ms, payloads, caller)
 

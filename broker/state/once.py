@@ -3,8 +3,8 @@
 A session recognizes a repeated request by its sequence number, but only while the session lives. If a client gives a
 request an id (`once`), the reply is kept for a day as a row of the table `penstock.once`. When the same user repeats
 the id, from any process, the broker returns the stored reply and does nothing else. If the arguments or the payload
-differ from the first request, the reply says so (`differs`). Refused requests are not stored, because they changed
-nothing and may be tried again.
+differ from the first request, the reply says so (`differs`). A request for another tenant is refused. Refused requests
+are not stored, because they changed nothing and may be tried again.
 """
 
 from typing import Final
@@ -21,16 +21,18 @@ from ..earlier_rows import Fields, full_answer
 from ..tables.table import ONCE, Row, Table
 from .sessions import Answer, Body
 from .state import State
+from .tenant_claims import check_key_tenants, list_tenants
 from .traced_content import compute_content_checksum, may_be_traced
 
 ANSWER_TTL_MS: Final = 86_400_000
 CONTENT: Final = "content_checksum"  # A stored reply has this key if its messages had trace headers.
+TENANTS: Final = "for_tenants"  # A stored reply has this key if its request published messages.
 
 
 def find_repeated_answer(state: State, entry: Entry) -> Answer | None:
     """Return the stored reply for the request's idempotency key (`entry.once`), or None if the key is new.
 
-    Raises InvalidArgument if the key was used for another type of request.
+    Raises InvalidArgument if the key was used for another type of request, or for another tenant.
     """
     if ONCE in state.queues:  # Releases without tables allowed a queue to have this name.
         raise InvalidArgument(
@@ -44,6 +46,7 @@ def find_repeated_answer(state: State, entry: Entry) -> Answer | None:
     code, body, checksum = stored
     if code != CODES[type(entry.command)]:
         raise InvalidArgument(f"the id {entry.once!r} was used for another request", "give each request its own id")
+    check_key_tenants(entry.once, body.pop(TENANTS, ()), entry.command)
     content_checksum = body.pop(CONTENT, None)
     if content_checksum is not None and isinstance(entry.command, AppendMessages):
         has_changed = content_checksum != compute_content_checksum(entry.command, entry.payload)
@@ -62,7 +65,13 @@ def _checksum(entry: Entry) -> int:
 def find_answer_body(state: State, user: int, once: str, now_ms: int = 0) -> Body | None:
     """Return the body of the stored reply to a user's request with the idempotency key `once`, or None."""
     stored = _read_stored(state, user, once, now_ms)
-    return None if stored is None else {key: value for key, value in stored[1].items() if key != CONTENT}
+    return None if stored is None else {key: value for key, value in stored[1].items() if key not in (CONTENT, TENANTS)}
+
+
+def has_tenant_record(state: State, user: int, once: str) -> bool:
+    """Return whether the stored reply for a user's idempotency key records the tenants of its request."""
+    stored = _read_stored(state, user, once)
+    return stored is not None and TENANTS in stored[1]
 
 
 def find_first_ms(state: State, user: int, once: str) -> int:
@@ -113,6 +122,8 @@ def keep_answer(state: State, entry: Entry, body: Body) -> None:
         and may_be_traced(command, entry.payload)
     ):
         body = body | {CONTENT: compute_content_checksum(command, entry.payload)}
+    if state.protocol >= KEEPING_PROTOCOL and (tenants := list_tenants(command)):
+        body = body | {TENANTS: tenants}
     value = msgpack.packb((CODES[type(command)], body, _checksum(entry)))
     row = Row(value, entry.index, entry.index, entry.stamp_ms + ANSWER_TTL_MS)
     key = f"{state.user_in(entry.session)}/{entry.once}"

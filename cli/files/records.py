@@ -147,7 +147,7 @@ class Importer:
 
     def _restore_contents(self, lines: Iterator[Line]) -> None:
         """Restore and count the messages, jobs and groups of queues and topics."""
-        for args, payload, counts in build_restore_requests(lines):
+        for args, payload, counts in build_restore_requests(lines, self._client._connection.knows_id_tenants):
             if not args["first"] and INCARNATION in self._queues.get(args["queue"], ()):
                 args[INCARNATION] = self._queues[args["queue"]][INCARNATION]
             if not (args["admins"] and self._records_rights):

@@ -47,11 +47,16 @@ class RestoreRequest(NamedTuple):
     counts: dict[str, int]
 
 
-def build_restore_requests(lines: Iterable[Line]) -> Iterator[RestoreRequest]:
-    """Yield the `restore` requests for `lines`. Each request continues at the offset where the previous one ended."""
+def build_restore_requests(lines: Iterable[Line], has_id_tenants: bool = True) -> Iterator[RestoreRequest]:
+    """Yield the `restore` requests for `lines`. Each request continues at the offset where the previous one ended.
+
+    `has_id_tenants` says whether the broker stores the tenants of deduplication ids.
+    """
     # The builder for no queue is empty, and is replaced at the first line.
     builder = _RequestBuilder("", 0)
     for line in lines:
+        if not has_id_tenants:
+            line.record.pop("tenant", None)
         queue = _queue_of(line.record)
         if queue != builder.queue:
             yield from builder.take()
@@ -85,7 +90,7 @@ class _RequestBuilder:
 
     def _reset(self) -> None:
         # The rows of each list of the request, and the bodies and headers of the rows that have them.
-        self._rows: dict[str, list[list[Any]]] = {name: [] for name in LISTS}
+        self._rows: dict[str, list[list[Any]]] = {name: [] for name in (*LISTS, "tenant_ids")}
         self._bodies: dict[str, list[bytes]] = {"messages": [], "ended": [], "saved": []}
         self._headers: dict[str, list[dict[str, Any] | None]] = {name: [] for name in self._bodies}
         # The last message's properties, as JSON. The next message joins the same entry if its properties are equal.
@@ -109,6 +114,8 @@ class _RequestBuilder:
             bodies = [body for section_bodies in self._bodies.values() for body in section_bodies]
             headers = [header for section_headers in self._headers.values() for header in section_headers]
             args = {"queue": self.queue, "first": self._first, "end": self._end, **self._rows}
+            if not args["tenant_ids"]:
+                del args["tenant_ids"]  # Brokers before 0.11.0 refuse this argument.
             yield RestoreRequest(args, wire.pack_payload(bodies, headers if any(headers) else None), self._counts)
         self._first = self._end
         self._reset()
@@ -155,7 +162,11 @@ class _RequestBuilder:
                 self._add_body("saved", record)
             case "id":
                 offset = int(record["job"].rpartition("/")[2])
-                self._rows["ids"].append([record["id"], offset, record["until_ms"]])
+                row = [record["id"], offset, record["until_ms"]]
+                if "tenant" in record:
+                    self._rows["tenant_ids"].append([*row, record["tenant"]])
+                else:
+                    self._rows["ids"].append(row)
             case "group":
                 tried = record.get("done", []), record.get("tried", [])
                 self._rows["groups"].append([record["group"], record.get("user"), record["next"], *tried])

@@ -18,6 +18,8 @@ from ...common.sockets.curve import raw
 from ...common.sockets.machine import network_id
 from ...common.sockets.open_files import check_free_files
 from ...common.sockets.shared_context import forget_context
+from ...protocol.message_options import NO_TENANT
+from ...protocol.version import KEEPING_PROTOCOL, PROTOCOLS
 from ..session.request import PatientRequest, Request
 from ..session.session import Session, State
 from ..types.info import Staleness
@@ -168,6 +170,15 @@ class BaseConnection(ABC):
     def stands(self) -> bool:
         """Whether there is a working connection, as far as the session knows."""
         return self.session.state is State.READY
+
+    @property
+    def knows_id_tenants(self) -> bool:
+        """Whether the broker records the tenant of each deduplication id."""
+        return self.session.revision >= PROTOCOLS[KEEPING_PROTOCOL].revision
+
+    def build_tenant_filter(self, append_args: Mapping[str, Any]) -> dict[str, str]:
+        """Return the argument with which `job_find` finds only jobs of the same tenant as an `append` request."""
+        return {"tenant": append_args.get("tenant", NO_TENANT)} if self.knows_id_tenants else {}
 
     @property
     def has_long_outage(self) -> bool:

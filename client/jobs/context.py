@@ -1,14 +1,10 @@
 """The hook `on_enqueue`, through which an application gives each new job the context of the code that submits it."""
 
 import inspect
-import operator
-import re
 from collections.abc import Callable, Mapping
-from functools import partial
 from typing import Any, Final
 
 from ...common.errors import InvalidArgument, shown
-from ...common.warnings import warn_once
 from ...protocol.headers import OWN_TENANT
 from ...protocol.message_options import PROPERTIES
 from .. import types
@@ -22,10 +18,9 @@ class NewJob:
         queue: The name of the job's queue.
         task: The name of the task, or `None` if the job names none.
         headers: The job's headers. The hook may add more.
-        tenant: The job's tenant, or `None`. The hook may set it.
     """
 
-    __slots__ = ("headers", "queue", "task", "tenant")
+    __slots__ = ("_has_set_tenant", "_tenant", "headers", "queue", "task")
 
     def __init__(
         self, queue: str, task: str | None, headers: dict[str, Any], tenant: str | int | types.UUID | None
@@ -33,12 +28,27 @@ class NewJob:
         self.queue = queue
         self.task = task
         self.headers = headers
-        self.tenant = tenant
+        self._tenant = tenant
+        self._has_set_tenant = False
+
+    @property
+    def tenant(self) -> str | int | types.UUID | None:
+        """The job's tenant, or `None`. The hook may set it."""
+        return self._tenant
+
+    @tenant.setter
+    def tenant(self, tenant: str | int | types.UUID | None) -> None:
+        self._tenant = tenant
+        self._has_set_tenant = True
 
 
 hooks: Final[list[Callable[[NewJob], object]]] = []
-call_hook: Callable[[Callable[[], object]], object] = operator.call  # Django's adapter chooses the thread.
-RANDOM: Final = re.compile(r"[0-9a-f-]{24}")  # An id with such a part, as in a UUID, is unique among all tenants.
+# Calls a function that runs the hooks, and is told whether the job has the option `tenant`. Django's adapter replaces
+# it, to choose the thread and the schema.
+call_hooks: Callable[[Callable[[], None], bool], object] = lambda run_all, has_tenant: run_all()  # noqa: E731
+
+# Returns whether a tenant's job may have started this thread. A process that runs jobs replaces it.
+is_thread_of_tenant: Callable[[], bool] = bool
 
 
 def on_enqueue[F: Callable[["NewJob"], object]](function: F) -> F:
@@ -54,8 +64,12 @@ def on_enqueue[F: Callable[["NewJob"], object]](function: F) -> F:
     The hook runs in the caller's context, once for a whole array or `map`. A header or tenant that the
     caller has given as an option wins. If the hook raises an exception, nothing is submitted.
 
-    In a process with such a hook, jobs of different tenants never share a stored result or a call of a batch task. The
-    headers that a hook adds have no effect on which results are reused.
+    A new thread does not get the values of context variables, so start it with `contextvars.copy_context().run`. Give
+    the tenant's variable no default, so that the hook fails in a thread that lacks it. If the hook sets the tenant to
+    `None` in such a thread while a tenant's job is running, the submission raises `InvalidArgument`.
+
+    In a process with such a hook, jobs of different tenants never share a call of a batch task. The headers that a hook
+    adds have no effect on which results are reused.
 
     Args:
         function: A plain function that takes a `NewJob`.
@@ -88,8 +102,18 @@ def run_hooks(queue: str, task: str | None, options: Mapping[str, Any]) -> tuple
     explicit_headers = build_header(options.get("headers"), None) or {}
     tenant = options.get("tenant")
     job = NewJob(queue, task, {**explicit_headers}, tenant)
-    for hook in hooks:
-        call_hook(partial(hook, job))
+
+    def run_all() -> None:
+        for hook in hooks:
+            hook(job)
+
+    call_hooks(run_all, tenant is not None)
+    if tenant is None and job._has_set_tenant and job.tenant is None and is_thread_of_tenant():
+        raise InvalidArgument(
+            "on_enqueue has found no tenant in this thread while a tenant's job is running, because a thread does not "
+            "get the context variables of the code that uses it",
+            "pass them on, as in `pool.submit(contextvars.copy_context().run, function)`, or give the option tenant",
+        )
 
     # Keep only what the hooks have added, so that the caller's own values win.
     added_headers = {
@@ -100,11 +124,4 @@ def run_hooks(queue: str, task: str | None, options: Mapping[str, Any]) -> tuple
         # Validate the tenant, and record it both in a header and as an option.
         added_headers[OWN_TENANT] = tenant = PROPERTIES["tenant"].item_kind.pack(tenant, "tenant")
         options = {**options, "tenant": tenant}
-
-        # Warn about an id or idempotency key that another tenant might use, too, because it has neither the tenant's
-        # name nor a random part. Of `ids`, only the first is checked.
-        ids = options["ids"][:1] if isinstance(options.get("ids"), list | tuple) else ()
-        for unique_key in map(str, filter(None, [options.get("id"), options.get("once"), *ids])):
-            if str(tenant) not in unique_key and not RANDOM.search(unique_key):
-                warn_once(f"all tenants share the ids of {task or queue}, so put the tenant into `id` and `once`")
     return options, added_headers

@@ -15,7 +15,15 @@ import logging
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
-from ...common.errors import InvalidArgument, LeaseLost, PenstockError, SessionExpired, shown
+from ...common.errors import (
+    AlreadyExists,
+    InvalidArgument,
+    LeaseLost,
+    PenstockError,
+    SessionExpired,
+    is_duplicate,
+    shown,
+)
 from ...common.units import Duration, duration_ms, duration_text
 from ...protocol import wire
 from ...protocol.limits import DELAY_MAX_MS, REASON_MAX
@@ -256,9 +264,12 @@ class AckSender:
         if not unseen or (first_error := unseen[0].error) is None:
             return None
         count = sum(settlement.count for settlement in unseen)
-        return type(first_error)(
+        summary = type(first_error)(
             f"{count} messages of {self._queue!r} could not be settled: {first_error.message}", first_error.hint
         )
+        if isinstance(summary, AlreadyExists):
+            summary.is_of_other_tenant = not is_duplicate(first_error)
+        return summary
 
     # -- requests --------------------------------------------------------------------------------------------------
 

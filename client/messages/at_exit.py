@@ -14,7 +14,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any, Protocol, runtime_checkable
 
-from ...common.errors import AlreadyExists, PenstockError
+from ...common.errors import AlreadyExists, PenstockError, is_duplicate
 from ..connection.base_connection import BaseConnection
 from ..connection.connection import Connection
 from ..connection.forks import after_fork_in_child, notice_fork
@@ -172,7 +172,7 @@ def _is_lost(batch: Batch) -> bool:
         return False
 
     # An answered batch has forgotten its ids, and its `size` is the number of refused messages.
-    is_id_taken = isinstance(batch.error, AlreadyExists) and batch.error.message.startswith("the id ")
+    is_id_taken = is_duplicate(batch.error) and batch.error.message.startswith("the id ")
     was_split = batch.tracked is not None and not batch.tracked.is_atomic  # Its other messages are stored.
     return not (is_id_taken and (batch.size == 1 or batch.is_repeat or was_split))
 

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 from weakref import ref
 
-from ...common.errors import AlreadyExists, PenstockError
+from ...common.errors import PenstockError, is_duplicate
 from ..connection.steps import Deadline, Steps
 from ..types.headers import Header
 from ..types.message_options import Shape
@@ -394,9 +394,7 @@ class TrackedBatch:
         """Return the outcome of a message in `parts`, if it has one. For `send_many`, return the worst outcome."""
         if self.batch.is_one_send:
             parts = self.parts if self.batch.done else ()
-            return min(
-                parts, key=lambda part: (part.error is None, isinstance(part.error, AlreadyExists)), default=None
-            )
+            return min(parts, key=lambda part: (part.error is None, is_duplicate(part.error)), default=None)
         return self.parts[bisect_right(self.parts, index, key=lambda part: part.end)] if index < self.cursor else None
 
     def report_outcome(self, index: int) -> int | PenstockError:

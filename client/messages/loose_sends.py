@@ -15,7 +15,7 @@ from itertools import count
 from typing import Final, Protocol
 from weakref import WeakSet, ref
 
-from ...common.errors import AlreadyExists, PenstockError, Timeout
+from ...common.errors import PenstockError, Timeout, is_duplicate
 from ..connection.alarm import Alarm
 from ..connection.base_connection import BaseConnection
 from .batch import Actor, Refusal, Share
@@ -313,7 +313,7 @@ def _is_unseen_loss(refusal: Refusal) -> bool:
     """Return whether a refusal has dropped a message without its sender's knowledge. A single taken id drops none."""
     tracked = refusal.share.tracked
     has_dropped_others = tracked.is_atomic and tracked.cursor > 1  # `cursor` counts the answered messages.
-    return not refusal.is_reported and (has_dropped_others or not isinstance(refusal.error, AlreadyExists))
+    return not refusal.is_reported and (has_dropped_others or not is_duplicate(refusal.error))
 
 
 def _has_same_broker(first: BaseConnection, second: BaseConnection) -> bool:

@@ -19,7 +19,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, Unpack
 
-from ...common.errors import AlreadyExists, Closed, InvalidArgument, PenstockError, TooLarge, shown
+from ...common.errors import Closed, InvalidArgument, PenstockError, TooLarge, is_duplicate, shown
 from ...common.units import Duration, duration_ms, size_bytes
 from ...protocol import wire
 from ...protocol.limits import STATUSES_MAX
@@ -565,12 +565,12 @@ class BaseProducer[R: BaseReceipt](metaclass=HidingGuesses):
             self._end(batch, request.body, None, count)
         elif isinstance(request.error, TooLarge) and not self._waits_later:
             self._handle_too_large(batch, request.error)
-        elif isinstance(request.error, AlreadyExists) and len(batch.ids) > 1 and not batch.is_checked:
+        elif is_duplicate(request.error) and len(batch.ids) > 1 and not batch.is_checked:
             self._look_up_ids(batch, request.error)
         else:
             self._end(batch, NOT_STORED, request.error, count)
 
-    def _look_up_ids(self, batch: Batch, error: AlreadyExists, first: int = 0) -> None:
+    def _look_up_ids(self, batch: Batch, error: PenstockError, first: int = 0) -> None:
         """Find out whether the ids of a refused batch are all taken, from the index `first` on, and then end the batch.
 
         The refusal names only one id, but a mere repeat has lost nothing, and must not fail the program.
@@ -585,7 +585,8 @@ class BaseProducer[R: BaseReceipt](metaclass=HidingGuesses):
             batch.is_repeat = are_taken
             self._end(batch, NOT_STORED, error, len(batch.bodies))
 
-        request = Request("job_find", {"queue": self.queue, "ids": ids}, then=on_reply)
+        tenant_filter = self._connection.build_tenant_filter(batch.properties())
+        request = Request("job_find", {"queue": self.queue, "ids": ids, **tenant_filter}, then=on_reply)
         if self._connection.is_impatient:
             self._connection.limit(request)
         self._connection.ask(request)

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Sequence
 from typing import Any, Protocol
 
-from ...common.errors import AlreadyExists, PenstockError, Timeout
+from ...common.errors import PenstockError, Timeout, is_duplicate
 from ...common.units import Duration
 from ..connection.steps import Deadline, Steps, Wait
 from .ack_batcher import Settlement
@@ -85,7 +85,7 @@ class BaseReceipt:
             tracked.hasten(is_final=True)
         yield Wait(self.done)
         part = tracked.find_part(self._index) if tracked.parts else None
-        if part is not None and not isinstance(part.error, AlreadyExists):
+        if part is not None and not is_duplicate(part.error):
             self._offset_or_raise()
 
     def _offset_or_raise(self) -> int:

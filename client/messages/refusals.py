@@ -4,7 +4,7 @@ from collections.abc import Iterable
 from contextvars import ContextVar
 from typing import Final
 
-from ...common.errors import AlreadyExists, PenstockError
+from ...common.errors import AlreadyExists, PenstockError, is_duplicate
 from .batch import Batch, Sender
 
 REFUSED_MAX = 100  # the maximum number of refused batches to remember
@@ -40,9 +40,13 @@ def mark_error_seen(batch: Batch, index: int) -> None:
 
 def _list_hints(refused: Iterable[Batch]) -> list[str]:
     """Return the advice if a taken id has refused a whole `send_many`."""
-    batches = (batch for batch in refused if isinstance(batch.error, AlreadyExists) and batch.size > 1)
+    batches = (batch for batch in refused if is_duplicate(batch.error) and batch.size > 1)
     incomplete = (batch for batch in batches if not batch.is_repeat)
     return [TAKEN_ID_HINT] * any(batch.tracked is None or batch.tracked.is_atomic for batch in incomplete)
+
+
+def _is_foreign(error: PenstockError | None) -> bool:
+    return isinstance(error, AlreadyExists) and error.is_of_other_tenant
 
 
 class Refusals:
@@ -64,7 +68,8 @@ class Refusals:
 
         # Keep the batch for `flush`. Dropping the batches whose errors were seen makes room for it.
         self.batches = [earlier for earlier in self.batches if not earlier.error_seen]
-        if len(self.batches) < REFUSED_MAX:
+        is_first_foreign = _is_foreign(batch.error) and not any(_is_foreign(earlier.error) for earlier in self.batches)
+        if len(self.batches) < REFUSED_MAX or is_first_foreign:
             self.batches.append(batch)
         else:
             self._overflow_count += count
@@ -125,11 +130,15 @@ class Refusals:
         # Return a copy of the first error, with a hint that sums up all refusals.
         if (first_error := next(iter(errors_by_batch.values()), None)) is None:
             return None, []
+        if is_duplicate(first_error):  # A program may ignore duplicates, so they must not hide another tenant's id.
+            first_error = next(filter(_is_foreign, errors_by_batch.values()), None) or first_error
         hints = [first_error.hint] if first_error.hint else []
         if count > 1:
             hints.append(f"{count} messages were refused since the last flush")
         hints += _list_hints(errors_by_batch)
         summary = type(first_error)(first_error.message, "; ".join(hints))
+        if isinstance(summary, AlreadyExists):
+            summary.is_of_other_tenant = _is_foreign(first_error)
         summary.retryable = first_error.retryable
         if all(error is not None and error._blames_input is False for error in errors_by_batch.values()):
             summary._blames_input = False

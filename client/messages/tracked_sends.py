@@ -18,7 +18,7 @@ from itertools import takewhile
 from typing import TYPE_CHECKING, Final, Protocol
 from weakref import WeakKeyDictionary, WeakSet, WeakValueDictionary, ref
 
-from ...common.errors import AlreadyExists, PenstockError
+from ...common.errors import PenstockError, is_duplicate
 from ..connection.base_connection import BaseConnection
 from ..connection.steps import Deadline, Steps
 from .batch import Actor, Batch, BatchOwner, Caller, Carrier, Refusal, Share, TrackedBatch
@@ -107,10 +107,10 @@ class Outputs:
             tracked.is_bypassed = True
 
     def find_refusals(self) -> Iterator[Refusal]:
-        """Yield the final refusals. A taken id does not count, because that message is stored already."""
+        """Yield the final refusals. A duplicate does not count, because that message is stored already."""
         for share in self.shares:
             for refusal in share.find_refusals(share.between(self.since, self.until)):
-                if not (isinstance(refusal.error, AlreadyExists) or self._is_of_neighbour(refusal)):
+                if not (is_duplicate(refusal.error) or self._is_of_neighbour(refusal)):
                     yield refusal
 
     def _is_of_neighbour(self, refusal: Refusal) -> bool:

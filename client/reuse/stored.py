@@ -18,8 +18,9 @@ from ...common.units import duration_text
 from ...common.warnings import warn
 from ...protocol import values, wire
 from ...protocol.bundles import NO_USER
-from ...protocol.headers import NEEDS, OWN_TENANT, TIME_LIMIT
+from ...protocol.headers import NEEDS, TIME_LIMIT
 from ...protocol.job_needs import NOTHING
+from ...protocol.message_options import PROPERTIES
 from ...protocol.reuse import INPUTS, LOOKUPS_MAX, OTHER_CODE, Stored
 from ..connection.base_connection import BaseConnection
 from ..connection.steps import AllOf, Steps
@@ -35,7 +36,7 @@ from .reports import CHANGED, FORCED, ONE_RANK, UNFIT
 
 log = logging.getLogger("penstock")
 
-OPTIONS: Final = "the headers, key or ranks"
+OPTIONS: Final = "the headers, key or ranks"  # This name is part of stored ids. The part also covers the tenant.
 CACHED_MAX: Final = 1_000
 SKEW_MS: Final = 1_000  # the tolerance for due times, because the broker has another clock
 
@@ -105,7 +106,8 @@ def with_options(parts: Parts, spec: JobSpec) -> Parts:
     """Add the options of a job that its function can read, and that may therefore change its result."""
     options = spec.options
     visible_options = [options.get("ranks"), options.get("key"), sorted((options.get("headers") or {}).items())]
-    visible_options += [spec.headers[OWN_TENANT]] if OWN_TENANT in spec.headers else []
+    if options.get("tenant") is not None:
+        visible_options.append(PROPERTIES["tenant"].item_kind.pack(options["tenant"], "tenant"))
     return {**parts, OPTIONS: sha256(values.pack(visible_options)).digest()}
 
 
@@ -252,6 +254,7 @@ class StoredResults:
     def _look_up(self, calls: Sequence[ReusableCall], age_ms: int) -> Steps[None]:
         """Ask the broker in one request what it has stored under the calls' ids, and check the recorded inputs."""
         args = {"queue": self.queue, "ids": [call.id for call in calls], "reuse_ms": age_ms}
+        args |= self._connection.build_tenant_filter(calls[0].batch.args)  # All calls have the same tenant.
         body = (yield Request("job_find", args)).body
 
         # For each call, the reply has the offset of its job or None, and a `Stored` state. It also lists the offsets of
@@ -262,7 +265,8 @@ class StoredResults:
         # Skip a job whose inputs are already known to have changed.
         matches = [(call, offset, state) for call, offset, state in replies if _is_not_outdated(call, offset)]
         for call, offset, state in matches:
-            is_unfit = offset in terms and not call.may_join(terms[offset])
+            # Before 0.11.0, the option `tenant` was no part of an id, so a call without one may find a tenant's job.
+            is_unfit = state == Stored.OTHER_TENANT or (offset in terms and not call.may_join(terms[offset]))
             call.state = UNFIT if is_unfit else state
             call.offset = offset if call.state in (Stored.DONE, Stored.UNFINISHED) else None
             call.has_saved = offset in saved

@@ -34,3 +34,19 @@ def test_the_console_escapes_the_names_of_tenants(web: TestClient, client: penst
 def test_the_form_of_options_does_not_make_a_queue_fair_by_itself(web: TestClient, client: penstock.Client) -> None:
     client.create_queue("unfair")
     assert 'name="fair_by"><option selected></option>' in web.get("/queues/unfair").text
+
+
+def test_a_tenant_gets_neither_the_id_nor_the_key_of_another(web: TestClient, client: penstock.Client) -> None:
+    client.create_queue("claimed")
+
+    def post(query: str, **headers: str):
+        return web.post(f"/v1/queues/claimed/{query}", json={}, headers=headers)
+
+    assert post("jobs?tenant=acme&id=1").status_code == 201
+    refusal = post("jobs?tenant=bolt&id=1")
+    assert (refusal.status_code, "claimed/0" in refusal.text, "another tenant" in refusal.text) == (409, False, True)
+
+    key = {"Idempotency-Key": "k"}
+    replies = [post(f"jobs?tenant={tenant}", **key) for tenant in ("acme", "acme", "bolt")]
+    assert [reply.status_code for reply in replies] == [201, 200, 422]
+    assert "another tenant" in replies[2].text

@@ -177,6 +177,7 @@ TENANTS = {
     """,
     "mysite/urls.py": """
         import asyncio, penstock
+        from concurrent.futures import ThreadPoolExecutor
         from asgiref.sync import sync_to_async
         from django.contrib.auth.models import User
         from django.db import transaction
@@ -197,6 +198,15 @@ TENANTS = {
         @penstock.task(queue="default", batch=True)
         def batched(jobs): return [User.objects.get().username] * len(jobs)
 
+        @penstock.task(queue="default", concurrency=4)
+        def parent(): return threaded.enqueue().id
+        @penstock.task(queue="default", concurrency=4)
+        async def async_parent(): return (await threaded.aenqueue()).id
+        @penstock.task(queue="default")
+        def spawning():
+            with ThreadPoolExecutor() as pool:
+                return str(pool.submit(threaded.enqueue).exception())
+
         TASKS = plain, awaited, threaded, concurrent, batched
 
         def view(request):
@@ -214,26 +224,89 @@ TENANTS = {
         urlpatterns = [path("careless", careless_view), path("looping", looping_view), path("nested", nested_view)]
         urlpatterns += [path("plain", view), path("atomic", transaction.atomic(view)), path("async", async_view)]
     """,
-    "ignored.py": """
-        import asyncio
-        from django_tenants.utils import schema_context
-        from mysite.urls import plain
-
-        async def main():
-            with schema_context("acme"):  # Django's async queries ignore this block too.
-                await plain.aenqueue()
-
-        asyncio.run(main())
-    """,
-    "outer.py": """
-        import asyncio
+    "ways.py": """
+        import asyncio, penstock
+        from concurrent.futures import ThreadPoolExecutor
+        from asgiref.sync import async_to_sync, sync_to_async
+        from django.db import connection
         from django.db.transaction import atomic
         from django_tenants.utils import schema_context
-        from mysite.urls import plain
+        from mysite.urls import threaded as task
+        from shop.models import Customer
 
-        def enqueue(block):
-            with block:
-                asyncio.run(plain.aenqueue())
+        def in_thread(function):
+            with ThreadPoolExecutor() as pool:
+                return pool.submit(function).result()
+
+        def within(schema):
+            with schema_context(schema):
+                return task.enqueue()
+
+        async def awithin(schema):
+            with schema_context(schema):
+                await asyncio.sleep(0)
+                return await task.aenqueue()
+
+        async def after_blocks():
+            connection.schema_name  # The tasks now share this connection.
+            jobs = await asyncio.gather(awithin("bolt"), awithin("public"))
+            assert [await sync_to_async(tenant_of)(job) for job in jobs] == ["bolt", "public"]
+            with schema_context("bolt"):
+                pass
+            return await task.aenqueue()
+
+        async def switch():
+            await sync_to_async(lambda: connection.set_schema("bolt"))()
+            return await task.aenqueue()
+
+        def in_transaction(coroutine):
+            with atomic():
+                return asyncio.run(coroutine)
+
+        def tenant_of(job):
+            return penstock.default_client().job(job.id).describe().tenant
+
+        def show(name, function):
+            count = len(penstock.default_client().jobs("default"))
+            try:
+                function()
+                print(name, "->", tenant_of(penstock.default_client().jobs("default")[-1]))
+            except penstock.InvalidArgument as error:
+                assert len(penstock.default_client().jobs("default")) == count
+                assert "with schema_context(schema)" in error.hint
+                print(name, "-> refused")
+
+        show("thread before any tenant", lambda: in_thread(task.enqueue))
+        with schema_context("acme"):
+            show("thread", lambda: in_thread(task.enqueue))
+            show("loop in a thread", lambda: in_thread(lambda: asyncio.run(task.aenqueue())))
+            show("thread that chooses", lambda: in_thread(lambda: within("acme")))
+            show("public thread", lambda: in_thread(lambda: within("public")))
+            show("option", lambda: in_thread(task.options(tenant="bolt").enqueue))
+            show("run", lambda: asyncio.run(task.aenqueue()))
+            show("to_thread", lambda: asyncio.run(asyncio.to_thread(task.enqueue)))
+            show("insensitive", lambda: asyncio.run(sync_to_async(task.enqueue, thread_sensitive=False)()))
+            show("async_to_sync", async_to_sync(task.aenqueue))
+            show("coroutine that chooses", lambda: asyncio.run(awithin("bolt")))
+            show("after blocks", lambda: asyncio.run(after_blocks()))
+            show("other than its queries", lambda: async_to_sync(awithin)("bolt"))
+            show("transaction", lambda: in_transaction(task.aenqueue()))
+        show("command", task.enqueue)
+        show("command with a loop", lambda: asyncio.run(task.aenqueue()))
+        show("switch", lambda: asyncio.run(switch()))
+        show("left behind", lambda: asyncio.run(task.aenqueue()))
+        with Customer.objects.get(schema_name="acme"):
+            show("left behind for a tenant", lambda: asyncio.run(task.aenqueue()))
+            with atomic():
+                task.options(id="invoice-1").enqueue()
+        with schema_context("bolt"), atomic():
+            task.options(id="invoice-1", if_exists="return").enqueue()
+        from penstock.adapters.django.models import OutboxJob
+        print("outbox ->", OutboxJob.objects.count())
+        OutboxJob.objects.all().delete()
+
+        penstock.client.jobs.context.hooks[:] = [lambda job: job.headers.update(request=1)]
+        show("hook that needs no schema", lambda: in_thread(task.enqueue))
     """,
     "prepare.py": """
         from django.contrib.auth.models import User
@@ -249,8 +322,8 @@ TENANTS = {
 }
 
 
-@pytest.mark.long
-def test_a_job_runs_in_the_schema_of_its_request(project, new_database):
+def add_tenants(project, new_database):
+    """Set up django-tenants with the manual's hooks and the tenants public, acme and bolt. Return `SHARED_APPS`."""
     own = ["django.contrib.contenttypes", "django.contrib.auth"]
     shared = ["django_tenants", *own, "shop", "penstock.adapters.django"]
     configure(
@@ -262,18 +335,59 @@ def test_a_job_runs_in_the_schema_of_its_request(project, new_database):
     for name, text in TENANTS.items():
         project.write(name, text)
     project.run(*MANAGE, "shell", "-c", "import prepare")
-    with uwsgi(project) as get:
+    return shared
+
+
+def test_a_job_gets_the_schema_of_its_caller_or_is_refused(project, new_database):
+    add_tenants(project, new_database)
+    project.client.create_queue("default")
+    done = project.run(*MANAGE, "shell", "-v0", "-c", "import ways")
+    assert dict(line.split(" -> ") for line in done.stdout.splitlines()) == {
+        "thread before any tenant": "public",
+        "thread": "refused",
+        "loop in a thread": "refused",
+        "thread that chooses": "acme",
+        "public thread": "public",
+        "option": "bolt",
+        "run": "acme",
+        "to_thread": "acme",
+        "insensitive": "acme",
+        "async_to_sync": "acme",
+        "coroutine that chooses": "bolt",
+        "after blocks": "acme",
+        "other than its queries": "refused",
+        "transaction": "acme",
+        "command": "public",
+        "command with a loop": "public",
+        "switch": "bolt",
+        "left behind": "refused",
+        "left behind for a tenant": "refused",
+        "outbox": "1",
+        "hook that needs no schema": "None",
+    }
+    assert "stays in the outbox" in done.stderr
+    assert "belongs to a job of another tenant" in done.stderr
+
+
+@pytest.mark.long
+def test_a_job_runs_in_the_schema_of_its_request(project, new_database):
+    shared = add_tenants(project, new_database)
+    with uwsgi(project, "--threads=2") as get:
         for page in "looping", "plain", "atomic", "async", "careless", "nested":
-            get(page, "acme"), get(page, "bolt")
+            get(page, "acme"), get(page, "bolt"), get(page, "public")
     last = project.client.submit("default", {}, task="mysite.urls.plain")
     start_pool(project, "--ranks=1")
     assert last.result(60)["return_value"] == "public"
-    for tenant in "acme", "bolt":
+    for tenant in "acme", "bolt", "public":
         results = project.client.jobs("default", tenant=tenant).results(60)
         assert [it["return_value"] if isinstance(it, dict) else it for it in results] == [tenant] * 40
-    assert "not in 'acme'" in project.run(*MANAGE, "shell", "-c", "import ignored").stderr
-    for block in "atomic()", "schema_context('acme')":
-        assert "code around" in project.run(*MANAGE, "shell", "-c", f"from outer import *; enqueue({block})").stderr
+
+    # A job passes its schema on, also if it is the public one. A thread of the job has to be told.
+    for tenant in "acme", "public":
+        for name in "parent", "async_parent":
+            child = project.client.submit("default", {}, task=name, tenant=tenant).result(60)
+            assert project.client.job(child).result(60) == tenant
+    assert "schema is unknown" in project.client.submit("default", {}, task="spawning", tenant="bolt").result(60)
     configure(project, TENANT_APPS=shared)
     assert "must be only in SHARED_APPS" in project.run(*MANAGE, "check").stderr
 

@@ -2,7 +2,8 @@
 
 import asyncio
 import sys
-from contextvars import ContextVar
+from concurrent.futures import ThreadPoolExecutor
+from contextvars import ContextVar, copy_context
 from unittest import mock
 
 import pytest
@@ -12,6 +13,7 @@ from penstock.cli.main import run as command
 from penstock.client.jobs import context
 
 request = ContextVar("request", default=("acme", 1))
+customer = ContextVar("customer", default=None)
 TASKS = sys.modules[__name__]
 
 
@@ -28,6 +30,15 @@ def batched(jobs):
 @penstock.task(queue="work", reuse="1d", version="1")
 def reused():
     return penstock.current_job().tenant
+
+
+@penstock.task(queue="work")
+def spawn():
+    token = customer.set(penstock.current_job().tenant)
+    with ThreadPoolExecutor() as pool:
+        pool.submit(copy_context().run, whose.enqueue).result()
+        customer.reset(token)
+        return str(pool.submit(whose.enqueue).exception())
 
 
 @pytest.fixture(autouse=True)
@@ -97,11 +108,17 @@ def test_jobs_are_listed_and_cancelled_by_tenant(broker, client, size):
     assert client.jobs("work", tenant="bolt").wait(0) == {"done": 2}
 
 
-def test_an_id_that_another_tenant_could_have_gets_a_warning(caplog):
-    whose.options(id="acme-1").enqueue()
-    assert not caplog.text
-    whose.options(id="invoice-1").enqueue()
-    assert "all tenants share the ids" in caplog.text
+@pytest.mark.slow
+def test_a_thread_of_a_tenants_job_needs_the_context_of_that_job(broker, client):
+    request.set(("bolt", 1))
+    job = spawn.enqueue()
+    context.hooks.append(forget := lambda job: setattr(job, "tenant", customer.get()))
+    try:
+        broker.run_tasks("work", TASKS)
+    finally:
+        context.hooks.remove(forget)
+    assert "copy_context().run" in job.result(0)
+    assert [info.describe().tenant for info in client.jobs("work")] == ["bolt", "bolt"]
 
 
 @pytest.mark.slow

@@ -2,7 +2,11 @@
 
 from collections import Counter
 from itertools import pairwise
+from random import Random
 
+import penstock
+
+from . import tasks
 from .plan import SHAPES, flatten
 from .tasks import QUEUES, compute
 
@@ -72,6 +76,25 @@ def bounded(run):
         has_copy = run.plan.unique == "reuse" and name in run.ever_cancelled
         if count > 1 + has_copy + (name in run.hit) + (run.plan.event in ("kill", "stop", "broker")):
             yield f"{name} was called {count} times"
+
+
+def tenants(run):
+    """Another tenant that uses the id or the key of a stage is refused, whatever has happened to that stage."""
+    if run.plan.unique not in ("id", "once"):
+        return
+    for step in [step for step in run.plan.graph if step.names]:
+        random = Random(f"{run.plan.seed} rival of {step.name}")
+        options = {"once": step.name}
+        if run.plan.unique == "id":
+            options = {"id": random.choice(step.names), "if_exists": random.choice(("return", "join", "replace"))}
+        tenant = random.choice(("rival", None)) if step.option == "tenant" else "rival"
+        try:
+            job = run.client.submit(getattr(tasks, step.kind).queue, {}, tenant=tenant, **options)
+        except (penstock.AlreadyExists, penstock.InvalidArgument) as error:
+            if "another tenant" not in error.message:
+                yield f"the tenant {tenant} was refused for another reason: {error}"
+        else:
+            yield f"the tenant {tenant} got {job.id} with {options}"
 
 
 def repaired(run):

@@ -56,6 +56,8 @@ class Run:
         try:
             self._submit()
             self._let_event_happen()
+            if leaks := [*laws.tenants(self)]:
+                self.violations["tenants"] = leaks
             self._check(laws.values, laws.causes, laws.keys, laws.order, laws.due, laws.bounded)
             if self.done != self.steps.keys() or self.plan.event == "redo":
                 self._fix_and_repair()
