@@ -71,8 +71,8 @@ def test_a_job_keeps_its_tenant_when_it_is_retried_or_moved(client: penstock.Cli
     assert waiting(client, "other") == {"acme": 1}
 
 
-def test_a_tenant_is_no_part_of_the_identity_of_a_reused_call() -> None:
-    assert with_options({}, JobSpec("q", "t", {"tenant": "acme"})) == with_options({}, JobSpec("q", "t", {}))
+def test_a_tenant_is_part_of_the_identity_of_a_reused_call() -> None:
+    assert with_options({}, JobSpec("q", "t", {"tenant": "acme"})) != with_options({}, JobSpec("q", "t", {}))
 
 
 def test_describe_waits_until_the_tenants_are_counted(client: penstock.Client, monkeypatch: pytest.MonkeyPatch) -> None:
