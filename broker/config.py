@@ -242,8 +242,8 @@ def key_path(config: Config, source: str | Path | None) -> Path:
     configured_path = (Path(source).parent if source is not None else Path()) / config.security.key_file
     data_path = Path(config.node.data) / configured_path.name
     if config.cluster.is_generated:
-        return configured_path if configured_path.exists() and not data_path.exists() else data_path
-    return configured_path if config.cluster.peers or configured_path.exists() else data_path
+        return configured_path if configured_path.is_file() and not data_path.exists() else data_path
+    return configured_path if config.cluster.peers or configured_path.is_file() else data_path
 
 
 def compare_settings(old: Config, new: Config) -> tuple[list[str], list[str]]:

@@ -3,15 +3,13 @@
 import sys
 import time
 from collections.abc import Sequence
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
 
-from ...common.errors import InvalidArgument, NotFound, PermissionDenied
-from ...protocol.access import ADMIN, PUSH, Grant
-from ...protocol.headers import COMMAND
+from ...common.errors import InvalidArgument, NotFound
 from ...protocol.queue_options import QUEUE
 from ...protocol.users.addresses import ADDRESS_FILE, Address, Token
 from ..common import output
@@ -30,10 +28,6 @@ USER_COLUMNS = ("name", "roles", "disabled")
 ROLE_COLUMNS = ("name", "grants", "built_in")
 TOKEN_COLUMNS = ("user", "name", "scope", "created", "expires", "issuer", "fingerprint")
 FIRST_TOKEN = "first"  # The name of a new user's token when passwords are disabled.
-UNCONFINED_WARNING = (
-    "this token belongs to an admin. If `penstock up --allow-commands` runs its commands, they are unconfined "
-    "and can act as admin, whatever its scope. To prevent that, create it for another user with --of USER"
-)
 POLL_INTERVAL_S = 0.05  # Seconds between checks whether a new cluster has formed.
 
 name_argument = click.argument("name")
@@ -501,15 +495,8 @@ def add_token(
       penstock token add rescue --of admin --config /etc/penstock/daemon.toml
     """
     with _connect_for_tokens(options, owner, config, data) as client:
-        # An admin's token that can start commands may exceed its scope; see UNCONFINED_WARNING.
-        # This is looked up first, so that an error cannot lose the token, which is printed only once.
-        exceeds_scope = (
-            _is_narrow_push_scope(scope) and _belongs_to_admin(client, owner) and _may_start_commands(client, scope)
-        )
         token_text = client.users.add_token(name, scope or None, ttl, owner)
 
-    if exceeds_scope:
-        output.warn(UNCONFINED_WARNING, options.json)
     if config is not None or data is not None:
         # Put the broker's advertised address in the token. The address that this command connected to, such as 0.0.0.0,
         # may not work from other machines.
@@ -521,36 +508,6 @@ def add_token(
         output.print_json({"name": name, "token": token_text})
     else:
         output.print_line(token_text)
-
-
-def _is_narrow_push_scope(scope: Sequence[str]) -> bool:
-    """Return whether a scope allows submitting jobs, but withholds the rights of an admin."""
-    rights = {text.partition(":")[0] for text in scope}
-    return PUSH in rights and ADMIN not in rights
-
-
-def _may_start_commands(client: Client, scope: Sequence[str]) -> bool:
-    """Return whether a scope allows pushing to the usual queue of commands, or to one whose pools run commands now."""
-    from ...client.connection.operations import list_pool_offers  # Imported late to keep startup fast.
-    from ...client.jobs.commands import COMMANDS_QUEUE
-
-    queues = {COMMANDS_QUEUE}
-    with suppress(PermissionDenied):  # The pools may be hidden.
-        # An "offer" describes one pool. Its `runs` are (queue, task) pairs, and COMMAND is the task that runs commands.
-        queues |= {queue for offer in client._run(list_pool_offers()) for queue, task in offer.runs if task == COMMAND}
-
-    grants = [Grant.parse(text) for text in scope if text.partition(":")[0] == PUSH]
-    return any(grant.covers(queue) for grant in grants for queue in queues)
-
-
-def _belongs_to_admin(client: Client, owner: str | None) -> bool:
-    identity = client.whoami()
-    if owner is None or owner == identity.user:
-        return ADMIN in identity.roles
-    try:
-        return ADMIN in client.users.get(owner).roles
-    except PermissionDenied:  # The broker then refuses the token too, with a better explanation.
-        return False
 
 
 def _connect_for_tokens(options: Options, owner: str | None, config: str | None, data: str | None) -> Any:

@@ -30,7 +30,7 @@ def find_warnings(client: Client) -> Iterator[str]:
     from ...client.connection.operations import list_pool_offers  # Imported late to keep startup fast.
 
     offers = client._run(list_pool_offers())
-    for check in (_check_code, _check_tokens, _check_waits, _check_exposure):
+    for check in (_check_code, _check_tokens, _check_waits):
         yield from check(client, offers)
 
     for pool in client.status().get("failing_pools", ()):
@@ -84,16 +84,6 @@ def _check_waits(client: Client, offers: Sequence[PoolOffer]) -> Iterator[str]:
                 f"{job} has failed on {offer.info.host}, and its last attempt waits up to "
                 f"{age_text(remaining_ms / 1000)} for a free rank on {' or '.join(hosts)} (penstock {command})"
             )
-
-
-def _check_exposure(client: Client, offers: Sequence[PoolOffer]) -> Iterator[str]:
-    from .exposure import warn_of_exposure
-
-    if client._connection.credentials is not None:
-        for offer in offers:
-            queues = {queue for queue, task in offer.runs if pool_option(task)}
-            if queues and offer.info.user is None and not offer.confines:
-                yield from warn_of_exposure(client, f"the pool {offer.info.name} on {offer.info.host}", queues)
 
 
 def _check_tokens(client: Client, offers: Sequence[PoolOffer]) -> Iterator[str]:

@@ -1,10 +1,12 @@
-"""Runs a command that cannot see some files and directories: `python hiding.py PATH... -- COMMAND...`.
+"""Runs a command that cannot see some paths, and cannot change others.
 
-The paths are covered in a mount namespace. A second user namespace below the first one locks these mounts, so that not
-even root can remove them there. The kernel also keeps the command from inspecting processes outside its namespace.
+Usage: `python hiding.py HIDDEN... [--read-only PROTECTED... --writable WRITABLE...] -- COMMAND...`
 
-Root keeps its access to the files of other users only if their ids are mapped in these namespaces, so all ids are.
-Linux lets other users map only their own ids. See user_namespaces(7).
+The paths are covered in a mount namespace. The directories and links that lead to them become mount points, which
+cannot be renamed or removed. A second user namespace below the first one locks these mounts, so that not even root can
+remove them there. The kernel also keeps the command from inspecting processes outside its namespace.
+
+Only the caller's own ids are mapped, so root loses its access to other users' files. See user_namespaces(7).
 
 This file is started by its path, because only a process with a single thread can enter a user namespace. For single
 commands, `compute/process/program_runner.py` loads it by its path and calls `hide`, which saves the start of Python.
@@ -16,22 +18,47 @@ import os
 import signal
 import sys
 from collections.abc import Sequence
-from contextlib import suppress
 
 _CLONE_NEWNS = 0x20000
 _CLONE_NEWUSER = 0x10000000
 _MS_RDONLY = 1
+_MS_REMOUNT = 32
 _MS_BIND = 4096
+_MS_REC = 16384
+# A remount must repeat these flags, which have the same values in `mount` and `statvfs`: nosuid, nodev and noexec.
+_LOCKED_FLAGS = 2 | 4 | 8
+_LINKS_MAX = 40  # Linux follows as many symbolic links.
+_CANNOT_CREATE = (errno.EACCES, errno.EPERM, errno.EROFS, errno.ENOTDIR)
 CANNOT_START = 126
+READ_ONLY = "--read-only"
+WRITABLE = "--writable"
 
 
-def hide(paths: Sequence[str]) -> None:
-    """Hide these absolute paths from this process and its descendants. Raises OSError."""
+def hide(hidden: Sequence[str], protected: Sequence[str] = (), writable: Sequence[str] = ()) -> None:
+    """Hide some absolute paths from this process and its descendants, and make others read-only. Raises OSError.
+
+    A protected path that does not exist is created as an empty directory, so that the command cannot create it. The
+    directories in `writable` stay writable even if they are below a protected path.
+    """
     library = ctypes.CDLL(None, use_errno=True)
     directory = os.getcwd()
+    steps: set[str] = set()
+    real_hidden = [_trace(path, steps) for path in hidden]
+    real_protected = {_trace(path, steps) for path in protected}
     _enter_namespaces(library)
+
+    for path in map(os.path.realpath, writable):
+        if os.path.isdir(path) and any(path.startswith(os.path.join(parent, "")) for parent in real_protected):
+            _pin(library, path)
+    # Sorting puts each directory before its contents.
+    for path in sorted(steps | real_protected):
+        if path in real_protected:
+            _protect(library, path)
+        elif os.path.lexists(path) and _is_changeable(os.path.dirname(path)):
+            _pin(library, path)
+
     # Cover each directory with an empty read-only file system, and each file with /dev/null.
-    for path in paths:
+    for path in real_hidden:
         if os.path.isdir(path):
             _check(library.mount(b"tmpfs", os.fsencode(path), b"tmpfs", _MS_RDONLY, b"mode=0500"), path)
         elif os.path.exists(path):
@@ -42,61 +69,80 @@ def hide(paths: Sequence[str]) -> None:
     os.chdir(directory)
 
 
+def _trace(path: str, steps: set[str], links_left: int = _LINKS_MAX) -> str:
+    """Return the real path of `path`, and add the directories and links on the way there to `steps`."""
+    current = "/"
+    for name in path.split("/"):
+        step = os.path.normpath(os.path.join(current, name))
+        if step != "/":
+            steps.add(step)
+        if not os.path.islink(step):
+            current = step
+        elif links_left:
+            current = _trace(os.path.join(current, os.readlink(step)), steps, links_left - 1)
+        else:
+            raise OSError(errno.ELOOP, os.strerror(errno.ELOOP), path)
+    return current
+
+
+def _is_changeable(directory: str) -> bool:
+    """Return whether the command could rename the entries of a directory, if necessary after a `chmod`."""
+    if os.statvfs(directory).f_flag & os.ST_RDONLY:
+        return False
+    return os.access(directory, os.W_OK) or os.stat(directory).st_uid == os.geteuid()
+
+
+def _pin(library: ctypes.CDLL, path: str) -> None:
+    """Mount a directory, file or link on itself, so that it cannot be renamed, replaced or removed."""
+    descriptor = os.open(path, os.O_PATH | os.O_NOFOLLOW)  # `mount` would follow a link that is given by its name.
+    try:
+        name = b"/proc/self/fd/%d" % descriptor
+        _check(library.mount(name, name, None, _MS_BIND | _MS_REC, None), path)
+    finally:
+        os.close(descriptor)
+
+
+def _protect(library: ctypes.CDLL, path: str) -> None:
+    """Make a real path read-only. Other file systems that are mounted below it stay as they are."""
+    if not os.path.exists(path) and not _create_directory(library, path):
+        return
+    flags = os.statvfs(path).f_flag
+    if flags & os.ST_RDONLY:
+        return
+    if path != "/":
+        _pin(library, path)
+    remount = _MS_REMOUNT | _MS_BIND | _MS_RDONLY | flags & _LOCKED_FLAGS
+    _check(library.mount(None, os.fsencode(path), None, remount, None), path)
+
+
+def _create_directory(library: ctypes.CDLL, path: str) -> bool:
+    """Create a directory and its pinned parents. Return False if the command could not create it either."""
+    parent = os.path.dirname(path)
+    if not os.path.exists(parent):
+        if not _create_directory(library, parent):
+            return False
+        _pin(library, parent)
+
+    umask = os.umask(0o077)  # The submitter of a command chooses its umask.
+    try:
+        os.mkdir(path)
+    except OSError as error:
+        if error.errno != errno.EEXIST and error.errno not in _CANNOT_CREATE:
+            raise
+        return error.errno == errno.EEXIST  # Another command may have started at the same time.
+    finally:
+        os.umask(umask)
+    return True
+
+
 def _enter_namespaces(library: ctypes.CDLL) -> None:
     """Move this process into new user and mount namespaces, in which it keeps its user and group ids."""
     user = os.geteuid()
     group = os.getegid()
-    if user == 0:
-        _unshare_with_all_ids(library)
-    else:
-        _unshare(library)
-
-    # Root may lack the capabilities to map other ids, as in some containers.
-    if not _read("/proc/self/uid_map"):
-        _write("/proc/self/uid_map", b"%d %d 1" % (user, user))
-    if not _read("/proc/self/gid_map"):
-        _write("/proc/self/setgroups", b"deny")
-        _write("/proc/self/gid_map", b"%d %d 1" % (group, group))
-
-
-def _unshare(library: ctypes.CDLL) -> None:
     _check(library.unshare(_CLONE_NEWUSER | _CLONE_NEWNS), "a user namespace")
-
-
-def _unshare_with_all_ids(library: ctypes.CDLL) -> None:
-    """Enter new namespaces, and try to map every id to itself. Only a process that stays outside may do that."""
-    process = os.path.realpath("/proc/self")
-    maps = {path: _build_identity_map(path) for path in (f"{process}/uid_map", f"{process}/gid_map")}
-    reader, writer = os.pipe()
-    # The child waits until this process has entered the namespaces and closed the pipe. Then it writes the maps.
-    mapper = os.fork()
-    if mapper == 0:
-        try:
-            os.close(writer)
-            os.read(reader, 1)
-            for path, text in maps.items():
-                with suppress(PermissionError):  # The caller finds the map empty.
-                    _write(path, text)
-        finally:
-            os._exit(0)
-
-    os.close(reader)
-    try:
-        _unshare(library)
-    finally:
-        os.close(writer)
-        os.waitpid(mapper, 0)
-
-
-def _build_identity_map(path: str) -> bytes:
-    """Return a map for a child namespace that keeps all ids of the map in this file."""
-    ranges = map(bytes.split, _read(path).splitlines())
-    return b"".join(b"%s %s %s\n" % (first, first, count) for first, _, count in ranges)
-
-
-def _read(path: str) -> bytes:
-    with open(path, "rb", buffering=0) as file:
-        return file.read()
+    _write("/proc/self/uid_map", b"%d %d 1" % (user, user))
+    _write("/proc/self/setgroups", b"deny")
+    _write("/proc/self/gid_map", b"%d %d 1" % (group, group))
 
 
 def _write(path: str, text: bytes) -> None:
@@ -111,8 +157,10 @@ def _check(result: int, subject: str) -> None:
 
 if __name__ == "__main__":
     end = sys.argv.index("--")
+    # `penstock up` of 0.10.0, which may still run after an upgrade, passes only hidden paths.
+    first, second = (sys.argv.index(word) if word in sys.argv[:end] else end for word in (READ_ONLY, WRITABLE))
     try:
-        hide(sys.argv[1:end])
+        hide(sys.argv[1:first], sys.argv[first + 1 : second], sys.argv[second + 1 : end])
     except OSError as error:
         sys.exit(f"{error.filename}: {error.strerror}")
     for number in signal.SIGPIPE, signal.SIGXFSZ:  # Python ignores these signals, and the command would inherit that.

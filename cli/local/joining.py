@@ -33,12 +33,12 @@ from ...protocol.version import PROTOCOL
 from ..common import output
 from ..common.exit_codes import Refused
 from . import pool_host
-from .confinement import NAME as POOL_USER
 from .founding import announce_new_cluster, check_name
 from .init import parse_hosts
 from .invitations import read_invitation
 from .member_care import CONNECT_TIMEOUT_S, NODES, host_of, rename_login, save_login
 from .node_folder import GENERATED, HOST_TOKEN, KEY_FILE, address_at, connect_with, node_token, peer_tables
+from .pool_token import NAME as POOL_USER
 from .port_checks import first_unreachable, is_local_host, listening
 
 if TYPE_CHECKING:

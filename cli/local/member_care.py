@@ -21,8 +21,8 @@ from ...common.errors import InvalidArgument, NotFound, PenstockError, Unauthent
 from ...common.text.endpoints import parse
 from ...protocol.users.addresses import Token
 from ..common import output
-from .confinement import NAME as POOL_USER
 from .node_folder import connect_with, node_token
+from .pool_token import NAME as POOL_USER
 from .port_checks import first_unreachable
 
 log = logging.getLogger("penstock")
@@ -209,7 +209,10 @@ def _name_login(host: str) -> str:
 def revoke_tokens_of(client: Client, member: MemberInfo) -> None:
     """Revoke the tokens that were created for a node that has been removed."""
     if client._connection.credentials is not None:
-        _revoke(client, f"{POOL_USER} {(member.public_key or '')[:16]}", POOL_USER)
+        # If the node had several confined pools, a number follows the key in the names of the further tokens.
+        for token in client.users.tokens():
+            if token.user == POOL_USER and token.name.split()[:2] == [POOL_USER, (member.public_key or "")[:16]]:
+                _revoke(client, token.name, POOL_USER)
         _revoke_from_owners(client, LOGIN_TOKEN_NAME.format(member.node))
 
 

@@ -52,19 +52,24 @@ class ReleaseChoice:
     """Chooses the release in which a pool starts. A release is a directory to which a symbolic link points.
 
     The pool follows the link, unless it cannot start there. A pool changes its directory when it restarts itself, so it
-    writes the directory to a file once it is ready. That needs `trusts_pool`, because the directory decides which
-    interpreter confines the next pool.
+    writes the directory to a file once it is ready. That file must be hidden from confined jobs, because the
+    directory decides which interpreter confines the next pool.
     """
 
-    def __init__(self, directory: WorkingDirectory, trusts_pool: bool) -> None:
+    def __init__(self, directory: WorkingDirectory) -> None:
         self.directory = directory
         self._working = directory  # The release in which the pool has last worked.
         self._chosen = directory
         self._failed: WorkingDirectory | None = None
         self._ready_file: IO[bytes] | None = None
-        if directory.links and trusts_pool:
+        if directory.links:
             with suppress(OSError):  # For example, the disk is full.
                 self._ready_file = tempfile.NamedTemporaryFile(buffering=0, prefix="penstock-")  # noqa: SIM115
+
+    @property
+    def ready_path(self) -> str:
+        """The file to which the pool writes its directory, or "" if there is none."""
+        return self._ready_file.name if self._ready_file else ""
 
     def choose(self, tasks: str) -> WorkingDirectory:
         """Return the release for the next start of the pool of `tasks`.
@@ -88,7 +93,7 @@ class ReleaseChoice:
 
     def make_variables(self) -> dict[str, str]:
         """Return the environment variables for a pool in the chosen release."""
-        handover = {"directory": self._chosen, "ready_file": self._ready_file.name if self._ready_file else ""}
+        handover = {"directory": self._chosen, "ready_file": self.ready_path}
         return {**self.directory.move_variables(os.environ, self._chosen), HANDOVER_VARIABLE: json.dumps(handover)}
 
     def record_exit(self, has_failed_early: bool) -> None:

@@ -1,20 +1,27 @@
-"""Confines the commands of users who are not admins, in a pool that has a node's key.
+"""Confines the commands that were not submitted with an admin's full rights, in a pool that the broker has started.
 
-`penstock up` keeps a file with the command line that hides the node's secrets, and the variables of a limited token.
+Such a command never gets the pool's token. If the pool has a node's key, it creates a temporary token of the job's
+user instead, whose scope is no wider than the key that submitted the job.
 """
 
 import json
-from contextlib import suppress
-from typing import TYPE_CHECKING, NamedTuple
+import tempfile
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from typing import TYPE_CHECKING, Final, NamedTuple
 
-from ...common.errors import NotFound
-from ...protocol.access import ADMIN
-from ...protocol.job_status import IN_HAND
+from ...common.errors import PenstockError
+from ...protocol.access import EVERYTHING, OF_ADMIN, OF_USER, PULL, PUSH
+from ...protocol.log_lines import NOTE
 from ..tasks.current_job import CurrentJob, Running
+from .command_tokens import lend_token
+from .confinement_rules import Rules, ask_submitter, list_code_paths
+from .loaded_call import FinalError
 
 if TYPE_CHECKING:
-    from ...client import Client
     from ..process.program_runner import Hiding
+
+USER_SCOPE: Final = (f"{PUSH}:{EVERYTHING}", f"{PULL}:{EVERYTHING}")
 
 
 class Confined(NamedTuple):
@@ -22,30 +29,34 @@ class Confined(NamedTuple):
     variables: dict[str, str]
 
 
-def find_confinement(path: str, job: CurrentJob, running: Running) -> Confined | None:
-    """Return how to confine a job's command, or None if it runs with the rights of the pool."""
-    if running.origin.read(lambda client: _is_of_admin(client, job.id)):
-        return None
-    with open(path, encoding="utf-8") as file:
-        argv, variables = json.load(file)
-    _python, _isolated, _no_site, script, *paths, _end = argv
-    return Confined((script, paths), variables)
+@contextmanager
+def confine(rules_text: str, job: CurrentJob, running: Running) -> Iterator[Confined | None]:
+    """Yield how to confine a job's command, or None if it runs with the rights of the pool.
 
-
-def _is_of_admin(client: Client, id: str) -> bool:
-    """Return whether the job with this id was submitted by an admin, or without a user.
-
-    The broker is asked, because it keeps the user through retries, moves and schedules. The result is False if the job
-    is not leased or running any more, or if its user was removed.
+    Raises FinalError if the command needs a confinement that this host cannot provide.
     """
-    from ...client.connection.operations import ask
+    queue, _, offset = job.id.rpartition("/")
+    submitter = running.origin.read(lambda client: ask_submitter(client, queue, int(offset)))
+    if submitter.rights == OF_ADMIN:
+        yield None
+        return
+    rules = Rules.parse(rules_text)
+    if rules.problem:
+        raise FinalError from rules.make_refusal()
 
-    queue, _, offset = id.rpartition("/")
-    with suppress(NotFound):
-        info = client._run(ask("job_info", queue=queue, offset=int(offset)))
-        if info["status"] not in IN_HAND:
-            return False
-        if info["user"] is None:  # The submitter had a node's key, or came before the first user.
-            return not info["submitter"].startswith("removed user ")
-        return ADMIN in client.users.get(info["user"]).roles
-    return False
+    hidden = [*rules.hidden, running.origin.pool_directory]
+    with suppress(FileNotFoundError), open(rules.secrets_file, encoding="utf-8") as file:
+        hidden += json.load(file)
+    hiding = rules.script, [[*filter(None, hidden)], [*rules.protected, *list_code_paths()], [tempfile.gettempdir()]]
+
+    variables = {"PENSTOCK_TOKEN": "", "PENSTOCK_TOKEN_FILE": "", "PENSTOCK_CONTEXT": ""}
+    with ExitStack() as stack:
+        if rules.has_node_key and submitter.user is not None:
+            # The broker limits each token to the rights of its user. Of a narrow key, only one right is certain.
+            scope = USER_SCOPE if submitter.rights == OF_USER else (f"{PUSH}:{queue}",)
+            token = lend_token(running.origin.client, submitter.user, scope)
+            try:
+                variables["PENSTOCK_TOKEN"] = stack.enter_context(token)
+            except PenstockError as error:  # For example, the disk is full. Most commands need no token.
+                job.log(f"{NOTE}the command has no token for the broker, because {error.message}")
+        yield Confined(hiding, variables)

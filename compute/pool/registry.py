@@ -34,6 +34,8 @@ log = logging.getLogger("penstock")
 
 SERVICE_FOLDER = "/run/penstock"  # The RuntimeDirectory of the system service.
 FOLDER_PREFIX = "penstock-pool-"
+# If `up` or `serve` sets this variable, the pool keeps its own temporary files there, hidden from confined jobs.
+TEMPORARY_VARIABLE = "PENSTOCK_POOL_TMPDIR"
 WRITE_INTERVAL_S = 0.5  # The minimum interval between writes of the state file.
 SILENT_S = 15.0  # A pool whose main loop has not run for this long is reported as unresponsive.
 # `pool_status` reports these values as a pool's `phase` if the pool hangs or has lost its broker.
@@ -166,7 +168,7 @@ def _is_owned_by_user(path: str) -> bool:
 
 def make_temporary_directory() -> tempfile.TemporaryDirectory[str]:
     """Create the directory for a pool's sockets and shared files. Raises InvalidArgument if its path is too long."""
-    directory = tempfile.TemporaryDirectory(prefix=FOLDER_PREFIX)
+    directory = tempfile.TemporaryDirectory(prefix=FOLDER_PREFIX, dir=os.environ.get(TEMPORARY_VARIABLE))
     if len(os.fsencode(directory.name)) > FOLDER_BYTES_MAX:
         directory.cleanup()
         raise InvalidArgument(

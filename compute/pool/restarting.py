@@ -30,6 +30,7 @@ from ..loading.pool_code import VARIABLE as CODE_VARIABLE
 from ..loading.task_module import skipped
 from .installation import INSTALL_S
 from .lazy_modules import find_syntax_error
+from .registry import TEMPORARY_VARIABLE
 
 if TYPE_CHECKING:
     from .config import PoolConfig
@@ -245,7 +246,7 @@ class Restarter:
         fields = self.config.to_fields() | {"ranks": supervisor.ranks}
         description = json.dumps(self._describe_successor(supervisor, target)).encode()
         try:
-            with tempfile.NamedTemporaryFile(buffering=0) as code_file:
+            with tempfile.NamedTemporaryFile(buffering=0, dir=os.environ.get(TEMPORARY_VARIABLE)) as code_file:
                 code_file.write(description)  # The trial replaces this with the code.
                 arguments = [os.getpid(), code_file.name, search_path, edited, [*skipped], fields]
                 command = [python, "-P", "-c", _CHECK, json.dumps(arguments, default=str)]

@@ -62,7 +62,7 @@ _SIGNALS = (signal.SIGTERM, signal.SIGCHLD, KILL, ASK)
 # Signals that a worker process or Python ignores. The command gets their defaults back.
 _IGNORED = {signal.SIGINT, signal.SIGPIPE, signal.SIGXFSZ}
 
-Hiding = tuple[str, list[str]]  # The script that hides paths from a command, and these paths.
+Hiding = tuple[str, list[list[str]]]  # The script that confines a command, and the arguments of its `hide`.
 Ended = dict[int, tuple[int, int]]  # The wait status and `ru_maxrss` of each reaped process, by pid.
 
 
@@ -219,7 +219,7 @@ def _spawn_confined(
         try:
             _prepare_child(outputs)
             try:
-                hide(paths)
+                hide(*paths)
             except OSError as error:
                 os.write(2, os.fsencode(f"{error.filename or program}: {error.strerror}\n"))
             else:
@@ -240,11 +240,11 @@ def _spawn_confined(
 
 
 @cache
-def _load_hide(script: str) -> Callable[[Sequence[str]], None]:
+def _load_hide(script: str) -> Callable[..., None]:
     """Return the function `hide` of a script."""
     from importlib.machinery import SourceFileLoader  # Most pools never confine a command.
 
-    names: dict[str, Callable[[Sequence[str]], None]] = {}
+    names: dict[str, Callable[..., None]] = {}
     exec(SourceFileLoader("hiding", script).get_code("hiding") or "", names)
     return names["hide"]
 

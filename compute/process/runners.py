@@ -55,7 +55,7 @@ class Runner:
         """Start a command, and return the descriptors of its stdout and stderr, which the caller must close.
 
         If `umask` is None, the command gets the umask of this process. `hiding` has the script that hides paths from
-        the command, and these paths.
+        the command, and its lists of paths.
         """
         if umask is None:
             umask = os.umask(0o077)  # The umask can only be read by setting it, so the next line restores it.

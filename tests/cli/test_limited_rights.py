@@ -81,21 +81,3 @@ def test_a_schedule_outside_the_scope_looks_like_a_missing_one(tokens):
     )
     assert "only for push:other" in hidden
     assert hidden == missing.replace("weekly", "nightly")
-
-
-@pytest.mark.parametrize(
-    ("name", "words", "warns"),
-    [
-        ("own", "--scope push:commands", True),
-        ("everywhere", "--scope push:*", True),
-        ("ordinary", "--scope push:study", False),
-        ("mixed", "--scope push:study --scope pull:commands", False),
-        ("pool", "--scope pull:commands", False),
-        ("whole", "", False),
-        ("member", "--scope push:commands --of ana", False),
-    ],
-)
-def test_a_narrow_token_of_an_admin_comes_with_a_warning(tokens, name, words, warns):
-    done = shell("token", "add", name, *words.split(), PENSTOCK_TOKEN=tokens["admin"])
-    assert done.stdout.startswith("pstk1_")
-    assert ("unconfined" in done.stderr) == warns

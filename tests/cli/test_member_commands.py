@@ -1,7 +1,8 @@
-"""A member's command does not act as admin, or else the log and `health --all` name that member."""
+"""Submitted code has no more rights than its submitter, and cannot change what the pools run."""
 
 import os
 import shlex
+import shutil
 import subprocess
 import sys
 from contextlib import contextmanager
@@ -16,17 +17,38 @@ pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reas
 PENSTOCK = [sys.executable, "-P", "-m", "penstock"]
 UP = ["up", "--allow-commands", "--ranks", "1", "--no-web", "--no-mpi"]
 WAIT_S = 100
+TASKS = """
+import penstock
+
+@penstock.task(queue="chores")
+def report():
+    with penstock.connect() as client:
+        client.create_queue("reports")
+        return client.whoami().kind
+"""
+POOLS = """
+[[compute.pool]]
+tasks = ["chores"]
+allow_commands = true
+ranks = 1
+mpi = "none"
+
+[[compute.pool]]
+allow = ["subprocess"]
+ranks = 1
+mpi = "none"
+"""
 
 
 @contextmanager
-def start(directory, *words, settings=""):
+def start(directory, *words, settings="", program=PENSTOCK):
     """Run a broker with users and a pool, and yield clients of an admin and of a member, and the admin's variables."""
     (directory / "daemon.toml").write_text(f"[security]\nauth = true\n{settings}")
     variables = {name: value for name, value in os.environ.items() if not name.startswith("PENSTOCK_")}
     variables |= {"XDG_CONFIG_HOME": str(directory / "config"), "PENSTOCK_STATE_DIR": str(directory / "state")}
     data, log = directory / "penstock-data", directory / "log"
     with log.open("w") as file:
-        command = [*PENSTOCK, *words, "--listen", "tcp://127.0.0.1:*"]
+        command = [*program, *words, "--listen", "tcp://127.0.0.1:*"]
         process = subprocess.Popen(command, cwd=directory, env=variables, stdout=file, stderr=file)
     try:
         wait_for_log(log, "ready for")
@@ -44,13 +66,17 @@ def start(directory, *words, settings=""):
         process.wait(WAIT_S)
 
 
-def check_health(admin, variables):
-    wait_until(admin.pools, "the pool's report")
-    return subprocess.run([*PENSTOCK, "health", "--all"], env=variables, capture_output=True, text=True, timeout=WAIT_S)
+def run_script(client, script, *arguments, **options):
+    return client.submit_command(["sh", "-c", script, *map(str, arguments)], **options).result(WAIT_S)["stdout"]
+
+
+def call_shell(client, script):
+    body = {"function": "subprocess:getoutput", "args": [script]}
+    return client.submit("functions", body, task="penstock.function")
 
 
 def test_only_the_commands_of_admins_have_the_key(tmp_path):
-    with start(tmp_path, *UP) as (admin, ana, variables):
+    with start(tmp_path, *UP) as (admin, ana, _):
         admin.configure("commands", max_failures=1)
         look = ["cat", str(tmp_path / "penstock-data/pools.token")]
         assert admin.submit_command(look).result(WAIT_S)["stdout"].startswith("pstk1_")
@@ -64,31 +90,125 @@ def test_only_the_commands_of_admins_have_the_key(tmp_path):
         ordinary = ["sh", "-c", 'yes | head -1; echo "$0 $COLOUR $PWD"']
         own, control = (it.submit_command(ordinary, env={"COLOUR": "red"}).result(WAIT_S) for it in (ana, admin))
         assert (own["stdout"], own["stderr"]) == (control["stdout"], "")
-        assert "act as admin" not in check_health(admin, variables).stderr + (tmp_path / "log").read_text()
+
+        with penstock.connect(token=admin.users.add_token("builds", ["push:commands"])) as builds:
+            assert builds.submit_command(look).wait(WAIT_S) == "dead"
 
 
-def test_a_pool_that_confines_nothing_names_the_members(tmp_path):
-    settings = '[compute]\nallow_commands = true\nranks = 1\nmpi = "none"\n'
-    with start(tmp_path, "serve", settings=settings) as (admin, _, variables):
-        done = check_health(admin, variables)
-        assert (done.returncode, "warning: ana can act as admin" in done.stderr) == (0, True), done
-    with start(tmp_path, "serve", settings=settings):
-        wait_for_log(tmp_path / "log", "ana can act as admin")
+def test_a_confined_command_has_a_token_of_its_submitter(tmp_path):
+    script = """
+import penstock, sys
+client = penstock.connect()
+print(client.whoami().user, *client.whoami().scope, client.submit_command(["true"]).id)
+try:
+    print(client.job(sys.argv[1]).result(5)["stdout"])
+except penstock.PermissionDenied:
+    print("denied")
+"""
+    with start(tmp_path, *UP) as (admin, ana, _):
+        secret = admin.submit_command(["echo", "secret"])
+        secret.wait(WAIT_S)
+        command = [sys.executable, "-c", script, secret.id]
+        assert ana.submit_command(command).result(WAIT_S)["stdout"] == "ana push:* pull:* commands/2\ndenied\n"
+        assert admin.job("commands/2").describe().user == "ana"
+
+        admin.users.set_roles("ana", ["manager"])
+        with penstock.connect(token=admin.users.add_token("narrow", ["push:commands"], user="ana")) as narrow:
+            assert narrow.submit_command(command).result(WAIT_S)["stdout"] == "ana push:commands commands/4\ndenied\n"
+        assert ana.submit_command(command).result(WAIT_S)["stdout"].endswith("secret\n\n")
+        assert sum(token.name.startswith("confined") for token in admin.users.tokens()) == 2, "tokens are reused"
+
+
+def test_configured_pools_confine_code_and_keep_the_key_for_their_tasks(tmp_path):
+    app = tmp_path / "deploy/app"
+    app.mkdir(parents=True)
+    (app / "chores.py").write_text(TASKS)
+    attempts = [
+        "cat penstock-data/pools.token", "echo >>chores.py", "touch json.py", "echo >>daemon.toml", "mv ../app ../old",
+        "mv ../../deploy ../../old", f"test -w {os.path.dirname(penstock.__file__)}", f"test -w {sys.prefix}",
+        shlex.join([*PENSTOCK, "user", "list"]), "touch ../data",
+    ]  # fmt: skip
+    script = "".join(f"({attempt}) >/dev/null 2>&1 && echo {shlex.quote(attempt)}\n" for attempt in attempts)
+
+    with start(app, "serve", settings=POOLS) as (admin, ana, _):
+        wait_until(lambda: len(admin.pools()) == 2, "both pools")
+        assert admin.submit("chores", {}).result(WAIT_S) == "node"
+        assert run_script(ana, script, cwd=app) == "touch ../data\n"
+        assert call_shell(admin, script).result(WAIT_S) == "touch ../data"
+        assert run_script(admin, "touch output && echo written", cwd=app) == "written\n"
+
+
+@pytest.mark.long
+def test_a_command_cannot_leave_files_for_the_next_start(tmp_path):
+    with start(tmp_path, *UP) as (admin, ana, _):
+        run_script(ana, "echo 'raise SystemExit' | tee uuid.py >heapq.py", cwd=tmp_path)
+        with pytest.raises(penstock.CommandFailed, match="busy"):
+            ana.submit_command(["sh", "-c", "rmdir curve.key_secret"], cwd=tmp_path).result(WAIT_S)
+        assert admin.submit_command(["true"]).wait(WAIT_S) == "done"
+    assert not (tmp_path / "curve.key_secret").exists()
+    with start(tmp_path, *UP) as (_, ana, _):
+        assert run_script(ana, "echo again") == "again\n"
+
+
+@pytest.mark.long
+def test_a_host_with_only_a_pool_keeps_its_token_from_members(tmp_path):
+    with start(tmp_path, "up", "--no-web", "--no-mpi", "--ranks", "1") as (admin, ana, variables):
+        admin.create_queue("commands")
+        (home := tmp_path / "host").mkdir()
+        (home / "token").write_text(admin.users.add_token("host", ["pull:commands"]))
+        del variables["PENSTOCK_TOKEN"]
+        command = [*PENSTOCK, *UP, "--queue", "commands", "--join", "token"]
+        with subprocess.Popen(command, cwd=home, env=variables) as host:
+            try:
+                look = 'echo "$PENSTOCK_TOKEN"; cat token penstock-data/*.token; true'
+                assert run_script(admin, look, cwd=home).count("pstk1_") == 2
+                assert run_script(ana, look, cwd=home) == "\n"
+            finally:
+                host.terminate()
+
+
+@pytest.mark.long
+def test_the_token_of_a_command_ends_soon_after_it_and_with_its_pool(tmp_path):
+    def count_tokens(admin):
+        return sum(token.name.startswith("confined") for token in admin.users.tokens("ana"))
+
+    with start(tmp_path, *UP) as (admin, ana, _):
+        assert run_script(ana, 'echo "$PENSTOCK_TOKEN"').startswith("pstk1_")
+        assert count_tokens(admin) == 1
+        wait_until(lambda: count_tokens(admin) == 0, "the revocation")
+        assert run_script(ana, 'echo "$PENSTOCK_TOKEN"').startswith("pstk1_")
+    with start(tmp_path, *UP) as (admin, _, _):
+        assert count_tokens(admin) == 0
+
+
+@pytest.mark.skipif(not shutil.which("unshare"), reason="needs unshare")
+def test_without_namespaces_only_the_code_of_admins_runs(tmp_path):
+    limit = 'echo 0 >/proc/sys/user/max_user_namespaces && exec "$@"'  # This affects only the new namespace.
+    program = ["unshare", "--map-root-user", "sh", "-c", limit, "sh", *PENSTOCK]
+    with start(tmp_path, *UP, "--allow", "subprocess", program=program) as (admin, ana, _):
+        admin.users.set_roles("ana", ["manager"])
+        for job in ana.submit_command(["touch", "ran"], cwd=tmp_path), call_shell(ana, "touch ran"):
+            with pytest.raises(penstock.JobFailed, match=r"cannot confine jobs.*as another system user"):
+                job.result(WAIT_S)
+            assert job.describe().attempt == 1
+        assert not (tmp_path / "ran").exists()
+        assert run_script(admin, "echo command") == "command\n"
+        assert call_shell(admin, "echo function").result(WAIT_S) == "function"
 
 
 @pytest.mark.skipif(os.name == "nt" or os.geteuid() != 0, reason="needs root")
-def test_a_confined_command_of_root_uses_the_files_of_other_system_users(tmp_path):
-    project = tmp_path / "project"
-    project.mkdir(mode=0o700)
-    os.chown(project, 1000, 1000)
-    data = project / "penstock-data"
-    write = ["sh", "-c", 'echo 1 >"$0" && chown 1001:1001 "$0" && stat -c %u:%g . "$0"']
-    owners = "1000:1000\n1001:1001\n"
+def test_a_confined_command_of_root_cannot_use_the_private_files_of_other_system_users(tmp_path):
+    home = tmp_path / "bob"
+    home.mkdir(mode=0o700)
+    (home / "login").write_text("secret")
+    os.chown(home, 1000, 1000)
+    data = tmp_path / "penstock-data"
 
-    with start(project, *UP) as (admin, ana, _):
+    with start(tmp_path, *UP) as (admin, ana, _):
         admin.configure("commands", max_failures=1)
-        for name, client in {"control": admin, "confined": ana}.items():
-            assert client.submit_command([*write, name], cwd=project).result(WAIT_S)["stdout"] == owners
+        assert run_script(admin, 'cat "$0/login"', home) == "secret"
+        with pytest.raises(penstock.CommandFailed, match="Permission denied"):
+            run_script(ana, 'cat "$0/login"', home)
 
         # The mounts stay locked, and the parent process, which sees the key, stays out of reach.
         look = ["sh", "-c", 'umount "$0"; cat "$0/pools.token" "/proc/$PPID/root$0/pools.token"', str(data)]
@@ -133,7 +253,15 @@ def test_a_failed_command_says_that_it_was_confined(tmp_path):
 
 
 def test_a_command_in_a_confined_pool_says_so(tmp_path):
-    with start(tmp_path, *UP, "--allow", "math") as (admin, _, _):
+    with start(tmp_path, *UP, "--allow", "math") as (admin, ana, _):
         admin.configure("commands", max_failures=1)
         with pytest.raises(penstock.CommandFailed, match="while it was confined"):
             admin.submit_command(["cat", "penstock-data/admin.login"], cwd=tmp_path).result(WAIT_S)
+
+        # Only the commands of admins have the pool's token.
+        token_file = run_script(admin, 'printf %s "$PENSTOCK_TOKEN_FILE"')
+        look = 'echo "$PENSTOCK_TOKEN"; cat "$0" /proc/$PPID/environ; true'
+        assert "pstk1_" in run_script(admin, look, token_file)
+        assert run_script(ana, look, token_file) == "\n"
+        with pytest.raises(penstock.CommandFailed, match="penstock login"):
+            ana.submit_command([*PENSTOCK, "queue", "list"]).result(WAIT_S)

@@ -43,8 +43,14 @@ def test_ready_pools_are_announced_once_and_then_the_polling_ends(stand_ins: Moc
     assert list_timeouts(stand_ins) == [START_POLL_S, None, None]
 
 
-def test_pools_wait_for_their_key_and_for_the_confinement_of_members(stand_ins: Mock, tmp_path: Path) -> None:
-    stand_ins.members.publish.side_effect = [False, True]
-    supervisor.supervise([], tmp_path, [], key_file=tmp_path / "key", member_confinement=stand_ins.members)
-    assert stand_ins.pool.restart_if_ended.call_count == 1
+def test_pools_wait_for_their_key_and_their_confinement(stand_ins: Mock, tmp_path: Path) -> None:
+    stand_ins.confinement.refresh.return_value = []
+    supervisor.supervise([], tmp_path, [], key_file=tmp_path / "key", has_users=True, confinement=stand_ins.confinement)
+    assert [call[0] for call in stand_ins.pool.method_calls] == ["confine", "restart_if_ended", "restart_if_ended"]
     assert list_timeouts(stand_ins) == [START_POLL_S, POLL_S, POLL_S]
+
+
+def test_a_pool_that_started_before_the_users_appeared_is_killed() -> None:
+    process = Mock(**{"poll.return_value": None})
+    supervisor._PoolProcess("commands", [], process).confine(Mock())
+    process.kill.assert_called_once_with()

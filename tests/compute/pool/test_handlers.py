@@ -197,10 +197,13 @@ def test_an_output_continues_the_trace_of_its_input(shop, code):
 
 
 @pytest.mark.long
-def test_a_confined_pool_gets_the_rights_that_its_handlers_need(shop):
+def test_a_confined_pool_gets_the_rights_that_its_handlers_need(shop, tmp_path_factory):
     if subprocess.run([sys.executable, "-c", "import ctypes; exit(ctypes.CDLL(None).unshare(0x10000000))"]).returncode:
         pytest.skip("this system has no user namespaces")
     release(shop, 1)
+    # The handler records its starts, and the directory of the tasks is read-only in a confined pool.
+    (shop.directory / "starts").unlink(missing_ok=True)
+    (shop.directory / "starts").symlink_to(tmp_path_factory.mktemp("data") / "starts")
     shop.write("daemon.toml", "[security]\nauth = true")
     shop.environment["XDG_CONFIG_HOME"] = str(shop.directory / "config")
     del shop.environment["PENSTOCK_ENDPOINT"]
