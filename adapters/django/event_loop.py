@@ -15,6 +15,7 @@ from django.db import connections
 
 from ...common.errors import Timeout
 from ...compute.tasks.current_job import cancellable
+from .schema_choices import drop_inherited
 
 BUSY_TIMEOUT_S: Final = 5.0
 
@@ -69,6 +70,7 @@ async def await_in_request[T](function: Callable[[], T]) -> T:
         if _has_connections(thread):
             return function()
     # Otherwise run it in the thread in which Django runs the queries of coroutines.
+    drop_inherited()
     return cast(T, await sync_to_async(function)())
 
 

@@ -38,6 +38,12 @@ def _set_chosen(tenants: Tenants | None) -> None:
         _uninherited.is_set = True
 
 
+def drop_inherited() -> None:
+    """Forget the choices that this thread has only inherited, which `sync_to_async` would pass on as its own."""
+    if sys.flags.thread_inherit_context:
+        _set_chosen(get_chosen())
+
+
 def start_in_public() -> None:
     """Note that a program or a job starts here, so that it is in the public schema unless it chooses another."""
     if get_chosen() is None:

@@ -308,6 +308,19 @@ TENANTS = {
         penstock.client.jobs.context.hooks[:] = [lambda job: job.headers.update(request=1)]
         show("hook that needs no schema", lambda: in_thread(task.enqueue))
     """,
+    "served.py": """
+        import asyncio, httpx2
+        from mysite.asgi import application
+
+        async def main():
+            async with httpx2.AsyncClient(transport=httpx2.ASGITransport(application)) as client:
+                pages = "plain", "atomic", "async", "careless", "nested"
+                urls = [f"http://{host}/{page}" for page in pages for host in ("acme", "bolt", "public")]
+                for response in await asyncio.gather(*map(client.get, urls)):
+                    response.raise_for_status()
+
+        asyncio.run(main())
+    """,
     "prepare.py": """
         from django.contrib.auth.models import User
         from django.core.management import call_command
@@ -338,8 +351,11 @@ def add_tenants(project, new_database):
     return shared
 
 
-def test_a_job_gets_the_schema_of_its_caller_or_is_refused(project, new_database):
+@pytest.mark.parametrize("inherits", [False, pytest.param(True, marks=pytest.mark.long)])
+def test_a_job_gets_the_schema_of_its_caller_or_is_refused(project, new_database, inherits):
+    """If threads inherit the context, as in free-threaded Python, `to_thread` looks like any reused thread."""
     add_tenants(project, new_database)
+    project.environment["PYTHON_THREAD_INHERIT_CONTEXT"] = str(int(inherits))
     project.client.create_queue("default")
     done = project.run(*MANAGE, "shell", "-v0", "-c", "import ways")
     assert dict(line.split(" -> ") for line in done.stdout.splitlines()) == {
@@ -350,7 +366,7 @@ def test_a_job_gets_the_schema_of_its_caller_or_is_refused(project, new_database
         "public thread": "public",
         "option": "bolt",
         "run": "acme",
-        "to_thread": "acme",
+        "to_thread": "refused" if inherits else "acme",
         "insensitive": "acme",
         "async_to_sync": "acme",
         "coroutine that chooses": "bolt",
@@ -372,15 +388,16 @@ def test_a_job_gets_the_schema_of_its_caller_or_is_refused(project, new_database
 @pytest.mark.long
 def test_a_job_runs_in_the_schema_of_its_request(project, new_database):
     shared = add_tenants(project, new_database)
-    with uwsgi(project, "--threads=2") as get:
+    with uwsgi(project) as get:
         for page in "looping", "plain", "atomic", "async", "careless", "nested":
             get(page, "acme"), get(page, "bolt"), get(page, "public")
+    project.run(*MANAGE, "shell", "-c", "import served")
     last = project.client.submit("default", {}, task="mysite.urls.plain")
     start_pool(project, "--ranks=1")
     assert last.result(60)["return_value"] == "public"
     for tenant in "acme", "bolt", "public":
         results = project.client.jobs("default", tenant=tenant).results(60)
-        assert [it["return_value"] if isinstance(it, dict) else it for it in results] == [tenant] * 40
+        assert [it["return_value"] if isinstance(it, dict) else it for it in results] == [tenant] * 70
 
     # A job passes its schema on, also if it is the public one. A thread of the job has to be told.
     for tenant in "acme", "public":
