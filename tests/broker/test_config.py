@@ -32,6 +32,7 @@ def test_the_shipped_file_says_the_defaults_in_full() -> None:
 def test_the_shipped_file_names_every_key_with_its_default() -> None:
     # The three addresses are commented out: a node of a cluster takes them from its [[cluster.peer]].
     text = re.sub(r"(?m)^# (listen|publish) =", r"\1 =", (ROOT / "daemon.toml").read_text(), count=3)
+    text = text.replace("# system_users =", "system_users =")  # The last release would refuse a file with this key.
     assert parse(text, "x") == Config()
     tables = tomllib.loads(text)
     for section in dataclasses.fields(Config):

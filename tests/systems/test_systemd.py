@@ -22,7 +22,7 @@ START = "PATH=/opt/penstock/bin:$PATH; cd /\n"
 INSTALL = r"""
 sed -i -e 's/^# tasks = \["penstock.*/tasks = ["model"]/' /etc/penstock/daemon.toml
 useradd shop
-sed -i -e 's/^system_users = \[\]/system_users = ["shop"]/' /etc/penstock/daemon.toml
+sed -i -e 's/^# system_users = \[\]/system_users = ["shop"]/' /etc/penstock/daemon.toml
 cat >"$(python -c 'import site; print(site.getsitepackages()[0])')/model.py" <<'END'
 import logging, math, tempfile, penstock
 
