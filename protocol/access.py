@@ -184,3 +184,9 @@ ANYONE = Rule()  # Open to all users. The operation filters its reply, or checks
 HOLDER = Rule(expired=True)
 OVERSEER = Rule(frozenset([SEE]), everywhere=True)
 ADMINS = Rule(frozenset([ADMIN]), everywhere=True)
+
+
+def is_narrow_push(scope: Sequence[Grant], queue: str) -> bool:
+    """Return whether a token's scope allows pushing to a queue, but lacks an admin's rights."""
+    may_push = any(grant.right == PUSH and grant.covers(queue) for grant in scope)
+    return may_push and all(grant.right != ADMIN for grant in scope)

@@ -426,7 +426,7 @@ class Reader:
         origin, stop = queue.submitters.run_at(offset)
         submitter = _non_empty(submitter=name_of(origin.submitter), user=self._user_name(user_of(origin.submitter)))
         # Without this field, an import gives an admin's rights exactly to the jobs without a user.
-        is_admin = judge_submitter(self.state.access, origin.submitter) == OF_ADMIN
+        is_admin = judge_submitter(self.state.access, origin.submitter, queue.name) == OF_ADMIN
         if is_admin == ("user" in submitter):
             submitter["admin"] = is_admin
         return submitter, min(stop or end, end)

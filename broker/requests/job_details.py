@@ -79,7 +79,7 @@ def describe_job(state: State, queue: Queue, offset: int, now_ms: int, payloads:
     outcome = queue.outcomes.at(offset)
     info |= {"user": jobs.user(offset), **describe_run(jobs, info, outcome, record)}
     if state.access.realm:
-        info["rights"] = judge_submitter(state.access, queue.submitters.run_at(offset)[0].submitter)
+        info["rights"] = judge_submitter(state.access, queue.submitters.run_at(offset)[0].submitter, queue.name)
     info["runs"] = attempts_of(jobs, offset, offset + 1, outcome, record)
     info |= _describe_output(outcome, record, payloads)
 

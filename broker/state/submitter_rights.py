@@ -4,7 +4,7 @@ From protocol 8 on, a session records whether its key is narrow, and each job an
 session that adds it. Copies of a job keep these rights. Earlier jobs and schedules have only a user.
 """
 
-from ...protocol.access import ADMIN, OF_ADMIN, OF_SCOPE, OF_USER, PUSH
+from ...protocol.access import ADMIN, OF_ADMIN, OF_SCOPE, OF_USER, is_narrow_push
 from ...protocol.scheduled import SUBMITTER_PREFIX
 from ..queues.submitters import NAME_MAX, Submitter, rights_of, submitter_of, user_of
 from .access import NODE_USER, AccessTable, Caller
@@ -38,17 +38,17 @@ def find_submitter(access: AccessTable, schedules: Schedules, session: Session) 
 
 def judge_schedule(access: AccessTable, schedule: Schedule) -> str:
     """Return the rights that the next job of a schedule would have."""
-    return judge_submitter(access, submitter_of("", schedule.user, schedule.rights))
+    return judge_submitter(access, submitter_of("", schedule.user, schedule.rights), schedule.queue)
 
 
-def judge_submitter(access: AccessTable, submitter: Submitter) -> str:
-    """Return OF_ADMIN, OF_USER or OF_SCOPE. A user who is no longer an admin never has OF_ADMIN."""
+def judge_submitter(access: AccessTable, submitter: Submitter, queue: str) -> str:
+    """Return OF_ADMIN, OF_USER or OF_SCOPE for a job in `queue`. A former admin never has OF_ADMIN."""
     user = user_of(submitter)
     rights = rights_of(submitter)
     if user == NODE_USER:
         return rights or OF_ADMIN
     if not rights:
-        rights = OF_SCOPE if _may_have_used_narrow_token(access, user) else OF_ADMIN
+        rights = OF_SCOPE if _has_narrow_token(access, user, queue) else OF_ADMIN
     return OF_USER if rights == OF_ADMIN and user not in access.admins else rights
 
 
@@ -59,9 +59,9 @@ def record_schedule_rights(access: AccessTable, schedules: Schedules) -> None:
             schedule.rights = judge_schedule(access, schedule)
 
 
-def _may_have_used_narrow_token(access: AccessTable, user: int) -> bool:
-    """Return whether a user has a narrow token that may push, or has had a key whose scope is no longer known."""
-    if access.former_keys.get(user):
-        return True
-    scopes = ({grant.right for grant in key.scope} for key in access.keys.values() if key.user == user and key.scope)
-    return any(PUSH in rights and ADMIN not in rights for rights in scopes)
+def _has_narrow_token(access: AccessTable, user: int, queue: str) -> bool:
+    """Return whether a user has a narrow token that may push to a queue.
+
+    Removed keys do not count. Their scope is unknown, and nearly every admin has ended a login.
+    """
+    return any(is_narrow_push(key.scope, queue) for key in access.keys.values() if key.user == user and key.scope)

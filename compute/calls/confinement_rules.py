@@ -14,7 +14,7 @@ from functools import lru_cache
 from typing import TYPE_CHECKING, NamedTuple
 
 from ...common.errors import NotFound, PermissionDenied
-from ...protocol.access import ADMIN, OF_ADMIN, OF_SCOPE, PUSH
+from ...protocol.access import ADMIN, OF_ADMIN, OF_SCOPE, Grant, is_narrow_push
 from ...protocol.job_status import IN_HAND
 
 if TYPE_CHECKING:
@@ -72,17 +72,18 @@ def ask_submitter(client: Client, queue: str, offset: int) -> Submitter:
     with suppress(NotFound):
         info = client._run(ask("job_info", queue=queue, offset=offset))
         if info["status"] in IN_HAND:
-            return Submitter(info["user"], info.get("rights") or _guess_rights(client, info["user"], info["submitter"]))
+            rights = info.get("rights") or _guess_rights(client, info["user"], info["submitter"], queue)
+            return Submitter(info["user"], rights)
     return Submitter(None, OF_SCOPE)
 
 
-def _guess_rights(client: Client, user: str | None, label: str) -> str:
+def _guess_rights(client: Client, user: str | None, label: str, queue: str) -> str:
     """Return the rights of a submitter on a broker that does not report them: it has no users, or is of 0.10.0."""
     if user is None:  # The submitter had a node's key, or came before the first user.
         return OF_SCOPE if label.startswith("removed user ") else OF_ADMIN
     with suppress(PermissionDenied):
-        scopes = ({grant.partition(":")[0] for grant in token.scope or ()} for token in client.users.tokens(user))
-        has_narrow_token = any(PUSH in rights and ADMIN not in rights for rights in scopes)
+        scopes = ([*map(Grant.parse, token.scope or ())] for token in client.users.tokens(user))
+        has_narrow_token = any(is_narrow_push(scope, queue) for scope in scopes)
         if ADMIN in client.users.get(user).roles and not has_narrow_token:
             return OF_ADMIN
     return OF_SCOPE

@@ -98,9 +98,10 @@ def test_a_narrow_token_cannot_resume_the_session_of_its_admin() -> None:
 
 @pytest.mark.parametrize(
     ("scope", "is_revoked", "rights"),
-    [(["pull:q"], False, "admin"), (["push:q"], False, "scope"), (["push:q"], True, "scope")],
-)
-def test_earlier_jobs_are_in_doubt_if_their_admin_may_have_used_a_narrow_token(
+    [(["pull:q"], False, "admin"), (["push:q"], False, "scope"), (["push:q"], True, "admin"),
+     (["push:other"], False, "admin")],
+)  # fmt: skip
+def test_earlier_jobs_are_in_doubt_if_their_admin_has_a_narrow_token_for_their_queue(
     scope: list[str], is_revoked: bool, rights: str
 ) -> None:
     with pytest.MonkeyPatch.context() as patch:
