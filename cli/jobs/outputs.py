@@ -37,7 +37,8 @@ NOT_KEPT = "the pool has not stored it: it could not reach the broker in time, o
 LONG_BYTES = 60_000  # A result of this size counts as a long output.
 CONFINEMENT_HINT = (
     "hint: the command was confined to protect the node's key, so it could not see the broker's data directory or "
-    "saved logins, write in the directory of the tasks, use sudo, or act as an admin"
+    "saved logins, write in the directory of the tasks, use other accounts' private files or sudo, or act as an admin. "
+    "In a pool with --allow, a member's command also has no token for the broker"
 )
 
 

@@ -2,9 +2,10 @@
 
 Usage: `python hiding.py HIDDEN... [--read-only PROTECTED... --writable WRITABLE...] -- COMMAND...`
 
-The paths are covered in a mount namespace. The directories and links that lead to them become mount points, which
-cannot be renamed or removed. A second user namespace below the first one locks these mounts, so that not even root can
-remove them there. The kernel also keeps the command from inspecting processes outside its namespace.
+The paths are covered in a mount namespace. The directories and links that lead to them become mount points in a hidden
+copy of the tree, so they cannot be renamed or removed. A second user namespace below the first one locks these
+mounts, so that not even root can remove them there. The kernel also keeps the command from inspecting processes outside
+its namespace.
 
 Only the caller's own ids are mapped, so root loses its access to other users' files. See user_namespaces(7).
 
@@ -51,22 +52,38 @@ def hide(hidden: Sequence[str], protected: Sequence[str] = (), writable: Sequenc
         if os.path.isdir(path) and any(path.startswith(os.path.join(parent, "")) for parent in real_protected):
             _pin(library, path)
     # Sorting puts each directory before its contents.
-    for path in sorted(steps | real_protected):
-        if path in real_protected:
-            _protect(library, path)
-        elif os.path.lexists(path) and _is_changeable(os.path.dirname(path)):
-            _pin(library, path)
-
-    # Cover each directory with an empty read-only file system, and each file with /dev/null.
+    for path in sorted(real_protected):
+        _protect(library, path)
     for path in real_hidden:
-        if os.path.isdir(path):
-            _check(library.mount(b"tmpfs", os.fsencode(path), b"tmpfs", _MS_RDONLY, b"mode=0500"), path)
-        elif os.path.exists(path):
-            _check(library.mount(os.fsencode(os.devnull), os.fsencode(path), None, _MS_BIND, None), path)
+        _cover(library, path)
+    _pin_steps(library, steps, next(filter(os.path.isdir, real_hidden), ""))
     # Entering a second pair of namespaces locks these mounts.
     _enter_namespaces(library)
     # Re-enter the working directory. Otherwise it would stay accessible even if it is under a hidden path.
     os.chdir(directory)
+
+
+def _cover(library: ctypes.CDLL, path: str) -> None:
+    """Cover a directory with an empty read-only file system, or a file with /dev/null."""
+    if os.path.isdir(path):
+        _check(library.mount(b"tmpfs", os.fsencode(path), b"tmpfs", _MS_RDONLY, b"mode=0500"), path)
+    elif os.path.exists(path):
+        _check(library.mount(os.fsencode(os.devnull), os.fsencode(path), None, _MS_BIND, None), path)
+
+
+def _pin_steps(library: ctypes.CDLL, steps: set[str], hidden_directory: str) -> None:
+    """Keep directories and links from being renamed or removed.
+
+    Linux refuses that for a mount point anywhere in the namespace. It also refuses to rename or link files from one
+    mount to another, so the mounts go into a copy of the tree in `hidden_directory`. If that is "", they go in place.
+    """
+    changeable = [path for path in sorted(steps) if os.path.lexists(path) and _is_changeable(os.path.dirname(path))]
+    if hidden_directory:
+        _check(library.mount(b"/", os.fsencode(hidden_directory), None, _MS_BIND | _MS_REC, None), hidden_directory)
+    for path in changeable:
+        _pin(library, hidden_directory + path)
+    if hidden_directory:
+        _cover(library, hidden_directory)
 
 
 def _trace(path: str, steps: set[str], links_left: int = _LINKS_MAX) -> str:
@@ -104,7 +121,7 @@ def _pin(library: ctypes.CDLL, path: str) -> None:
 
 def _protect(library: ctypes.CDLL, path: str) -> None:
     """Make a real path read-only. Other file systems that are mounted below it stay as they are."""
-    if not os.path.exists(path) and not _create_directory(library, path):
+    if not os.path.exists(path) and not _create_directory(path):
         return
     flags = os.statvfs(path).f_flag
     if flags & os.ST_RDONLY:
@@ -115,13 +132,11 @@ def _protect(library: ctypes.CDLL, path: str) -> None:
     _check(library.mount(None, os.fsencode(path), None, remount, None), path)
 
 
-def _create_directory(library: ctypes.CDLL, path: str) -> bool:
-    """Create a directory and its pinned parents. Return False if the command could not create it either."""
+def _create_directory(path: str) -> bool:
+    """Create a directory and its parents. Return False if the command could not create it either."""
     parent = os.path.dirname(path)
-    if not os.path.exists(parent):
-        if not _create_directory(library, parent):
-            return False
-        _pin(library, parent)
+    if not os.path.exists(parent) and not _create_directory(parent):
+        return False
 
     umask = os.umask(0o077)  # The submitter of a command chooses its umask.
     try:

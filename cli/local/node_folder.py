@@ -3,10 +3,12 @@
 import contextlib
 import os
 import re
+import shlex
 from collections.abc import Iterable
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from ...common.errors import AlreadyExists
 from ...common.system import system
 from ...peers.node_address import Address
 from ..common import output
@@ -91,6 +93,11 @@ def ensure_key(directory: Path) -> str:
 
     directory.mkdir(parents=True, exist_ok=True, mode=0o700)
     key_file = directory / KEY_FILE
+    if placeholders := [str(path) for path in (directory / EXAMPLE, key_file) if path.is_dir()]:
+        raise AlreadyExists(
+            f"{placeholders[0]} is a directory, which a running broker keeps there so that jobs cannot create the file",
+            f"stop that broker. If it was killed, run: rmdir {shlex.join(placeholders)}",
+        )
     if not key_file.exists():
         return make_keys(key_file).public
     output.print_note(f"{key_file} exists and is kept")

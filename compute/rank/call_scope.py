@@ -4,6 +4,7 @@ A call's "record" lists the inputs that it has read, such as code and files, so 
 result may be reused. A call is "pickled" if an executor has sent its function and arguments as a pickle.
 """
 
+import errno
 import inspect
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import AbstractContextManager, nullcontext
@@ -202,6 +203,10 @@ class CallScope:
 
         That is `error` itself if the job may be retried, and otherwise a `FinalError` that is caused by `error`.
         """
+        if isinstance(error, OSError) and error.errno == errno.EROFS:
+            from ..calls.confinement_rules import explain_read_only  # Few jobs fail like this.
+
+            explain_read_only(error)
         call.encoder.attach_details(error, job)
         if call.named_package and _has_refused_arguments(call.function, error):
             # The job names its function, and another version of that package might accept the arguments.

@@ -23,6 +23,8 @@ pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reas
         ("mount -o remount,bind,rw releases/1", False),
         ("touch current/scratch/file", True),
         ("touch data/output new && mv new data", True),
+        ("touch releases/note && ln releases/note data/note", True),
+        ("umount secret/key; ls secret/key/etc", False),
     ],
 )
 def test_links_parents_and_missing_paths_are_protected(tmp_path: Path, script: str, is_allowed: bool) -> None:

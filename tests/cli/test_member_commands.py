@@ -5,6 +5,7 @@ import shlex
 import shutil
 import subprocess
 import sys
+import traceback
 from contextlib import contextmanager
 
 import pytest
@@ -25,6 +26,13 @@ def report():
     with penstock.connect() as client:
         client.create_queue("reports")
         return client.whoami().kind
+"""
+SAVING_TASK = """
+import pathlib, penstock
+
+@penstock.task(queue="chores", max_failures=1)
+def save(path):
+    return pathlib.Path(path).write_text("1")
 """
 POOLS = """
 [[compute.pool]]
@@ -138,6 +146,22 @@ def test_configured_pools_confine_code_and_keep_the_key_for_their_tasks(tmp_path
         assert run_script(admin, "touch output && echo written", cwd=app) == "written\n"
 
 
+def test_the_pool_of_up_lets_calls_write_beside_the_modules_but_not_into_them(tmp_path):
+    (tmp_path / "chores.py").write_text(SAVING_TASK)
+    (tmp_path / "later").mkdir()
+    (tmp_path / "later/__init__.py").touch()
+    attempts = ["echo >>chores.py", "mv chores.py old.py", "touch later/x.py", "touch __pycache__/x", "mkdir results"]
+    script = "".join(f"({attempt}) 2>/dev/null && echo {shlex.quote(attempt)}\n" for attempt in attempts)
+
+    with start(tmp_path, *UP, "--tasks", "chores", "--allow", "subprocess") as (admin, ana, _):
+        assert admin.submit("chores", {"path": "output.csv"}).result(WAIT_S) == 1
+        with pytest.raises(penstock.JobFailed) as failure:
+            admin.submit("chores", {"path": "chores.py"}).result(WAIT_S)
+        assert "read-only for its jobs" in "".join(traceback.format_exception(failure.value))
+        assert call_shell(admin, script).result(WAIT_S) == "mkdir results"
+        assert run_script(ana, "touch output.csv || echo refused", cwd=tmp_path) == "refused\n"
+
+
 @pytest.mark.long
 def test_a_command_cannot_leave_files_for_the_next_start(tmp_path):
     with start(tmp_path, *UP) as (admin, ana, _):
@@ -145,6 +169,8 @@ def test_a_command_cannot_leave_files_for_the_next_start(tmp_path):
         with pytest.raises(penstock.CommandFailed, match="busy"):
             ana.submit_command(["sh", "-c", "rmdir curve.key_secret"], cwd=tmp_path).result(WAIT_S)
         assert admin.submit_command(["true"]).wait(WAIT_S) == "done"
+        refused = subprocess.run([*PENSTOCK, "init"], cwd=tmp_path, capture_output=True, text=True, timeout=WAIT_S)
+        assert "stop that broker. If it was killed, run: rmdir curve.key_secret" in refused.stderr
     assert not (tmp_path / "curve.key_secret").exists()
     with start(tmp_path, *UP) as (_, ana, _):
         assert run_script(ana, "echo again") == "again\n"

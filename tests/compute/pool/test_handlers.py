@@ -197,13 +197,10 @@ def test_an_output_continues_the_trace_of_its_input(shop, code):
 
 
 @pytest.mark.long
-def test_a_confined_pool_gets_the_rights_that_its_handlers_need(shop, tmp_path_factory):
+def test_a_confined_pool_gets_the_rights_that_its_handlers_need(shop):
     if subprocess.run([sys.executable, "-c", "import ctypes; exit(ctypes.CDLL(None).unshare(0x10000000))"]).returncode:
         pytest.skip("this system has no user namespaces")
     release(shop, 1)
-    # The handler records its starts, and the directory of the tasks is read-only in a confined pool.
-    (shop.directory / "starts").unlink(missing_ok=True)
-    (shop.directory / "starts").symlink_to(tmp_path_factory.mktemp("data") / "starts")
     shop.write("daemon.toml", "[security]\nauth = true")
     shop.environment["XDG_CONFIG_HOME"] = str(shop.directory / "config")
     del shop.environment["PENSTOCK_ENDPOINT"]
@@ -213,7 +210,7 @@ def test_a_confined_pool_gets_the_rights_that_its_handlers_need(shop, tmp_path_f
         shop.pools.append(subprocess.Popen(command, cwd=shop.directory, env=shop.environment, stdout=file, stderr=file))
     wait_for_log(log, "Ctrl-C stops both")
 
-    (key,) = shop.directory.rglob("curve.key_secret")
+    (key,) = shop.directory.glob("data/curve.key_secret")
     with penstock.connect(token=str(node_token(shop.directory / "data", key))) as client:
         client.create_queue("invoices")
         send(client, "confined")
