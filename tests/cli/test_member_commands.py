@@ -28,7 +28,9 @@ def report():
         return client.whoami().kind
 """
 SAVING_TASK = """
-import pathlib, penstock
+import os, pathlib, sys, penstock
+
+sys.path.insert(0, os.path.dirname(__file__))
 
 @penstock.task(queue="chores", max_failures=1)
 def save(path):
@@ -148,13 +150,15 @@ def test_configured_pools_confine_code_and_keep_the_key_for_their_tasks(tmp_path
 
 def test_the_pool_of_up_lets_calls_write_beside_the_modules_but_not_into_them(tmp_path):
     (tmp_path / "chores.py").write_text(SAVING_TASK)
+    (tmp_path / "chores").mkdir()  # This directory is no package.
     (tmp_path / "later").mkdir()
     (tmp_path / "later/__init__.py").touch()
     attempts = ["echo >>chores.py", "mv chores.py old.py", "touch later/x.py", "touch __pycache__/x", "mkdir results"]
     script = "".join(f"({attempt}) 2>/dev/null && echo {shlex.quote(attempt)}\n" for attempt in attempts)
 
     with start(tmp_path, *UP, "--tasks", "chores", "--allow", "subprocess") as (admin, ana, _):
-        assert admin.submit("chores", {"path": "output.csv"}).result(WAIT_S) == 1
+        for path in "output.csv", "chores/output.csv":
+            assert admin.submit("chores", {"path": path}).result(WAIT_S) == 1
         with pytest.raises(penstock.JobFailed) as failure:
             admin.submit("chores", {"path": "chores.py"}).result(WAIT_S)
         assert "read-only for its jobs" in "".join(traceback.format_exception(failure.value))
