@@ -18,6 +18,7 @@ from penstock.broker.node import checkpoint
 from penstock.broker.queues import kind_index, submitters
 from penstock.broker.queues import queue as queues
 from penstock.broker.queues.consumer_group import Group
+from penstock.broker.queues.message_ids import KnownId
 from penstock.broker.queues.message_ranges import AWAITING_PARENTS, BLOCKED, READY
 from penstock.broker.queues.queue_row import row_of
 from penstock.broker.queues.suspects import DEATHS_MAX, Suspects
@@ -351,7 +352,8 @@ class TwoModels(TableRules):
         queues_ = [queue for queue in self.naive.queues.values() if queue.ids]
         if queues_:
             plain = queues_[at % len(queues_)]
-            assert {id: self.model.state.queues[plain.name].message_ids.find(id) for id in plain.ids} == plain.ids
+            expected = {id: KnownId(*fields) for id, fields in plain.ids.items()}
+            assert {id: self.model.state.queues[plain.name].message_ids.find(id) for id in plain.ids} == expected
             ids = tuple(sorted(plain.ids))[: 1 + at % 3]
             command = cmd.ForgetIds(self.model.state.queues[plain.name].id, ids)
             self.both(0, command, lambda: self.naive.forget_ids(plain.name, ids))

@@ -32,7 +32,7 @@ STORED = {
     "queue": "name kind options created_ms user paused next extents submitters groups task_options outcomes arrays "
     "job_records message_ids dependents waiting_batches trimmed set_options sizes incarnation",
     "outcome": "first count entry_index start is_per_job status reason attempt failures stamp_ms dead_offset "
-    "submitted_ms leased_ms owner message runs",
+    "submitted_ms leased_ms owner message runs size",
     "record": "first end failures error progress lines dropped again start saved interruptions runs",
 }
 # These belong to connected clients or to the nodes, or are derived from the others.

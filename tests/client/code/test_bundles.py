@@ -227,7 +227,7 @@ def test_with_users_calls_cannot_use_the_key_of_the_node_or_change_the_bundles_o
     with (desk.directory / "up.log").open("wb") as log:
         desk.pools.append(subprocess.Popen(command, cwd=desk.directory, env=desk.environment, stdout=log, stderr=log))
     wait_for_log(desk.directory / "up.log", "Ctrl-C stops both")
-    (key,) = desk.directory.rglob("curve.key_secret")
+    (key,) = desk.directory.glob("*/curve.key_secret")
     with penstock.connect(token=str(node_token(desk.directory / "data", key))) as admin:
         admin.users.set_role("callers", ["push:functions"])
         admin.users.set_role("owners", ["push:*", "pull:*", "manage:*"])

@@ -151,7 +151,7 @@ def test_a_user_who_may_only_push_is_warned_about_a_pool_that_may_only_pull(desk
         command = [*PENSTOCK, "up", "--data=data", "--listen=tcp://127.0.0.1:*", "--no-mpi", "--ranks=1", "--no-web"]
         desk.pools.append(subprocess.Popen(command, cwd=desk.directory, env=desk.environment, stdout=log, stderr=log))
     wait_for_log(desk.directory / "up.log", "ready for")
-    (key,) = desk.directory.rglob("curve.key_secret")
+    (key,) = desk.directory.glob("*/curve.key_secret")
     tokens = {}
     with penstock.connect(token=str(node_token(desk.directory / "data", key))) as admin:
         admin.create_queue(desk.queue)

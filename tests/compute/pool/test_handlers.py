@@ -229,7 +229,7 @@ def test_a_handler_that_may_not_send_its_outputs_waits_for_the_right(shop):
         shop.pools.append(subprocess.Popen(command, cwd=shop.directory, env=shop.environment, stdout=file, stderr=file))
     wait_for_log(log, " started ")
 
-    (key,) = shop.directory.rglob("curve.key_secret")
+    (key,) = shop.directory.glob("*/curve.key_secret")
     with penstock.connect(token=str(node_token(shop.directory / "data", key))) as client:
         client.create_group("orders", "billing")
         client.users.set_role("billing", ["pull:*"])

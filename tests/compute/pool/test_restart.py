@@ -126,7 +126,7 @@ def test_a_confined_pool_keeps_its_token_and_its_confinement(shop):
         command = [*PENSTOCK, "up", *options]
         shop.pools.append(subprocess.Popen(command, cwd=shop.directory, env=shop.environment, stdout=file, stderr=file))
     wait_for_log(log, "Ctrl-C stops both")
-    (key,) = shop.directory.rglob("curve.key_secret")
+    (key,) = shop.directory.glob("*/curve.key_secret")
     token = str(node_token(shop.directory / "data", key))
 
     shop.release(2, more=READER)
