@@ -16,7 +16,6 @@ from typing import TYPE_CHECKING, NamedTuple
 from ...common.errors import NotFound, PermissionDenied
 from ...protocol.access import ADMIN, OF_ADMIN, OF_SCOPE, Grant, is_narrow_push
 from ...protocol.job_status import IN_HAND
-from .commands import IS_CONFINED
 
 if TYPE_CHECKING:
     from ...client import Client
@@ -88,15 +87,6 @@ def _guess_rights(client: Client, user: str | None, label: str, queue: str) -> s
         if ADMIN in client.users.get(user).roles and not has_narrow_token:
             return OF_ADMIN
     return OF_SCOPE
-
-
-def explain_read_only(error: OSError) -> None:
-    """Add the likely cause to the error of a call that has written to a read-only path, if its pool is confined."""
-    if IS_CONFINED in os.environ:
-        error.add_note(
-            "this pool has `allow`, so the code that the broker runs is read-only for its jobs: write to a directory "
-            "beside that of the tasks, as in '../results/out.csv'"
-        )
 
 
 def list_code_paths() -> tuple[str, ...]:

@@ -204,7 +204,7 @@ class CallScope:
         That is `error` itself if the job may be retried, and otherwise a `FinalError` that is caused by `error`.
         """
         if isinstance(error, OSError) and error.errno == errno.EROFS:
-            from ..calls.confinement_rules import explain_read_only  # Few jobs fail like this.
+            from ..calls.commands import explain_read_only  # Few jobs fail like this.
 
             explain_read_only(error)
         call.encoder.attach_details(error, job)

@@ -17,7 +17,6 @@ from kit.waiting import LIMIT_S, wait_for_log
 
 import penstock
 from penstock.broker.config import Limits
-from penstock.broker.config_file import parse
 from penstock.broker.daemon.client_socket import ClientSocket
 from penstock.broker.daemon.strangers import Strangers
 from penstock.broker.node.turn_context import Counters
@@ -236,10 +235,3 @@ def test_the_owner_may_close_its_connection_before_the_broker_has_read_the_reque
             dealer.connect(server.endpoints[0])
             dealer.send_multipart(request)
         assert [frames for _, frames in server.receive(lambda: LIMIT_S * 1000, 10, 1 << 20)] == [request]
-
-
-@pytest.mark.quick
-@pytest.mark.parametrize("value", ["true", '[""]', "[-1]", "[1.5]", '[["ana"]]'])
-def test_a_wrong_list_of_system_users_is_refused_with_an_example(value):
-    with pytest.raises(penstock.InvalidArgument, match="www-data"):
-        parse(f"[security]\nsystem_users = {value}\n", "daemon.toml")

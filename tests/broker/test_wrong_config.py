@@ -31,7 +31,10 @@ WRONG = {
         "name": TEXT, "listen": PLACE, "publish": PLACE, "election_timeout": AMOUNT, "heartbeat": AMOUNT, "join": FLAG,
     },
     Storage: {"map_size": AMOUNT, "max_message": AMOUNT, "max_value": AMOUNT, "durability": CHOICE, "interval": AMOUNT},
-    Security: {"curve": FLAG, "auth": CHOICE[:2] + CHOICE[3:], "key_file": TEXT},
+    Security: {
+        "curve": FLAG, "auth": CHOICE[:2] + CHOICE[3:], "key_file": TEXT,
+        "system_users": ("true", '[""]', "[-1]", "[1.5]", '[["ana"]]'),
+    },
     Limits: {
         "max_batch": WHOLE, "session_timeout": AMOUNT, "reconnect_timeout": AMOUNT, "parked": WHOLE,
         "parked_total": WHOLE, "sessions": WHOLE, "queues": WHOLE, "groups": WHOLE, "schedules": WHOLE,

@@ -41,6 +41,10 @@ class SlowCluster(Cluster):
     def has_flushed_in_background(self, node: int) -> bool:
         return (self._node_directory(node) / "seen").exists()
 
+    def forget_flushes(self) -> None:
+        for node in self.nodes:
+            (self._node_directory(node) / "seen").unlink(missing_ok=True)
+
     def hold_flush(self, node: int) -> None:
         """Wait until this node is in a background flush, which then lasts until `release_flush`."""
         (self._node_directory(node) / "held").unlink(missing_ok=True)

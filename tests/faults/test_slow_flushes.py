@@ -118,6 +118,8 @@ def test_sigterm_during_a_flush_in_the_background_stops_the_primary_cleanly(slow
 
 def test_only_the_primary_flushes_in_the_background_and_never_for_a_single_sender(slow_cluster: SlowCluster) -> None:
     with Senders(slow_cluster, count=1) as sender:
+        sender.await_progress()
+        slow_cluster.forget_flushes()  # The client that created the topic may have left while the sender came.
         sender.await_progress(100)
     assert not any(map(slow_cluster.has_flushed_in_background, NODES))
 
