@@ -52,7 +52,9 @@ def test_a_run_of_a_release_without_records_outdates_the_record(tmp_path, caplog
     old = unpack_release(tmp_path / "old", "0.9.0")
     project = tmp_path / "project"
     keep_study.write(old, project)
-    assert keep_study.run(project, 2)[1] == []
+    # 0.10.0 is the last release whose studies 0.9.0 can open.
+    with_records = unpack_release(tmp_path / "later", "0.10.0")
+    assert keep_study.run(project, 2, PYTHONPATH=str(with_records.path))[1] == []
     assert (read_speeds(), NO_RECORD in caplog.text) == ([0, 1], False)
 
     assert keep_study.run(project, 4, PYTHONPATH=str(old.path))[1] == ["by_code 3", "by_version 3"]
