@@ -13,7 +13,11 @@ from ...protocol import values
 from ...protocol.headers import (
     CLASSES,
     COMMAND,
+    DIGITS,
+    FROM,
     FROM_PARENTS,
+    FROM_PYTHON,
+    FROM_TEXT,
     IN_BATCHES,
     NEEDS,
     ON_RANKS,
@@ -101,6 +105,7 @@ class JobSpec(NamedTuple):
     its value. `source` is the task object, which checks arguments, and `features` names its options that some
     destinations lack. `inputs` has the jobs whose results are arguments. `has_context` says that the `on_enqueue`
     hooks have run. `classes` has the header CLASSES of each job, or "", if the jobs of an array differ in it.
+    `digits` has the header DIGITS in the same way.
     """
 
     queue: str
@@ -114,6 +119,7 @@ class JobSpec(NamedTuple):
     inputs: Sequence[Source] = ()
     has_context: bool = False
     classes: Sequence[str] = ()
+    digits: Sequence[str] = ()
 
     def __eq__(self, other: object) -> bool:
         """Compare equal to the task's name, which a mock of the client expects as `task` from `Task.submit`."""
@@ -124,6 +130,17 @@ class JobSpec(NamedTuple):
 
     def with_headers(self, extra_headers: Mapping[str, Any]) -> JobSpec:
         return self._replace(headers={**self.headers, **extra_headers}) if extra_headers else self
+
+    def as_text(self, digits: Sequence[str] = ()) -> JobSpec:
+        """Return a spec for jobs whose arguments somebody has written, so that the annotations convert them.
+
+        `digits` has the result of `format_digits` for the arguments of each job. Pass the spec as the `task` of
+        `Client.submit`. Without this method, jobs count as coming from Python.
+        """
+        spec = self.with_headers({FROM: FROM_TEXT})
+        if len(set(digits)) > 1:
+            return spec._replace(digits=digits)
+        return spec.with_headers({DIGITS: digits[0]}) if digits and digits[0] else spec
 
     def with_call_headers(self, headers: CallHeaders) -> JobSpec:
         spec = self.with_headers(headers.shared)
@@ -240,7 +257,7 @@ class JobSpec(NamedTuple):
         return IN_BATCHES if getattr(self.source, "batch", False) else ON_RANKS
 
     def header(self) -> Header:
-        """Return the headers of the jobs, or None if they have none. Raises InvalidArgument."""
+        """Return the headers of the jobs. Raises InvalidArgument."""
         options = self.options
         task = self.task
         if self.task == "" and self.source is not None:  # An empty name means that the task's name is ambiguous.
@@ -249,7 +266,7 @@ class JobSpec(NamedTuple):
                 'give each of them a name="..." of its own, so that pools can tell them apart',
             )
 
-        header = build_header(options.get("headers"), options.get("key")) or {}
+        header = {FROM: FROM_PYTHON, **(build_header(options.get("headers"), options.get("key")) or {})}
         if task is not None:
             # Only the name of a built-in task gets the suffix for MPI.
             header[TASK] = _task_header(task + self._suffix if pool_option(str(task)) else task)
@@ -258,7 +275,7 @@ class JobSpec(NamedTuple):
             header[TIME_LIMIT] = SET_BY_CLIENTS[TIME_LIMIT].pack(limit, "time_limit")
         if (needs := pack_needs(options)) is not None:
             header[NEEDS] = needs
-        return header or None
+        return header
 
     def pack_arguments(self, arguments: Any) -> bytes:
         """Serialize the arguments of one job, and warn if a time loses its zone. Raises InvalidArgument."""
@@ -275,11 +292,15 @@ class JobSpec(NamedTuple):
     def pack(self, body: bytes, is_checked: bool = True) -> PackedJob:
         """Validate the options, and return a single job. With `is_checked`, a topic will refuse the job."""
         if self.task and len(self.options) == ("create" in self.options) and not pool_option(self.task):
-            return PackedJob(
-                body, {TASK: _task_header(self.task), **self.headers}, {"jobs": True} if is_checked else {}
-            )
+            header = {FROM: FROM_PYTHON, TASK: _task_header(self.task), **self.headers}
+            return PackedJob(body, header, {"jobs": True} if is_checked else {})
         args = properties_of(self.options, 1)
         return PackedJob(body, with_parent_ids(self.header(), args), {**args, "jobs": True} if is_checked else args)
+
+
+def without_origin(header: Header) -> Header:
+    """Return the headers for a body of raw bytes, which may come from anywhere."""
+    return {name: value for name, value in (header or {}).items() if name != FROM} or None
 
 
 def warn_of_partial(function: Any) -> None:

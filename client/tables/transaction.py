@@ -25,7 +25,7 @@ from ..connection.steps import Steps, Wait
 from ..connection.sync_methods import SyncMethods
 from ..connection.traced_steps import Pack, trace_steps
 from ..jobs.inputs import check_broker
-from ..jobs.spec import JobSpec, TaskLike, check_job_names, job_for, with_context
+from ..jobs.spec import JobSpec, TaskLike, check_job_names, job_for, with_context, without_origin
 from ..jobs.submit import with_queue
 from ..jobs.support import TRANSACTION
 from ..messages.ack_batcher import merge_adjacent
@@ -152,6 +152,7 @@ class BaseTransaction:
         is_raw = isinstance(body, (bytes, bytearray, memoryview))
         spec = spec if is_raw else with_context(spec)
         packed, header, properties = spec.pack(bytes(body) if is_raw else packed, not is_raw)
+        header = without_origin(header) if is_raw else header
 
         self._check_open()
         # Move the queues of parent jobs out of the properties, because the request lists them once for all batches.
