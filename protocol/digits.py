@@ -5,6 +5,7 @@ body has floats, and the header DIGITS has the text of each number that its floa
 """
 
 import json
+import re
 from collections.abc import Callable, Iterator
 from itertools import count
 from typing import Any, Self
@@ -34,6 +35,16 @@ def parse_float(text: str) -> float:
 def parse_exactly(text: str | bytes, **options: Any) -> Any:
     """Parse JSON like `json.loads`, which takes the `options`, but keep the digits of its numbers."""
     return json.loads(text, parse_float=parse_float, **options)
+
+
+def dump_exactly(value: Any, **options: Any) -> str:
+    """Write parsed JSON like `json.dumps`, which takes the `options`, but with the digits of each `WrittenFloat`."""
+    text = json.dumps(value, allow_nan=False, **options)
+    if not has_digits(value):
+        return text
+    numbers = _iter_floats(value)
+    string_or_float = r'("(?:[^"\\]|\\.)*")|-?\d+[.e][-+.e\d]*'
+    return re.sub(string_or_float, lambda match: match[1] or str(next(numbers)), text)
 
 
 def format_digits(value: Any) -> str:

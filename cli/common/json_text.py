@@ -2,9 +2,11 @@
 
 import json
 import re
+from collections.abc import Callable
 from typing import Any, Final
 
 from ...common.errors import InvalidArgument
+from ...protocol.digits import parse_exactly
 
 EXAMPLE: Final = """write for example '{"assets": [0, 1]}'"""
 # The deepest nesting allowed. msgpack supports 1,024 levels, and the protocol adds a few around a value.
@@ -26,11 +28,18 @@ _JSON_START: Final = re.compile(r"""[\[{\s]*[\[{]\s*["']|\{\s*[\w.-]+\s*:.*\}\Z"
 _PYTHON_LITERALS: Final = {"True": "true", "False": "false", "None": "null"}
 
 
-def parse_json(text: str, name: str, hint: str = EXAMPLE, levels: int = LEVELS_MAX) -> Any:
+def parse_arguments(text: str, name: str, hint: str = EXAMPLE) -> Any:
+    """Parse the arguments of a job like `parse_json`, but keep the digits of their numbers for a `Decimal`."""
+    return parse_json(text, name, hint, loads=parse_exactly)
+
+
+def parse_json(
+    text: str, name: str, hint: str = EXAMPLE, levels: int = LEVELS_MAX, loads: Callable[[str], Any] = json.loads
+) -> Any:
     """Parse JSON that is nested at most `levels` deep, or raise InvalidArgument. `name` labels the input in errors."""
     try:
         # Skip a byte order mark.
-        value = json.loads(text.removeprefix("\ufeff"))
+        value = loads(text.removeprefix("\ufeff"))
     except RecursionError as error:
         raise _make_depth_error(name, levels) from error
     except ValueError as error:

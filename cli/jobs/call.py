@@ -4,15 +4,16 @@ from typing import Any
 
 import click
 
+from ...protocol.digits import format_digits
 from ..common import output
 from ..common.exit_codes import FAILED, OK
 from ..common.flags import select_given_options
-from ..common.json_text import parse_json
+from ..common.json_text import parse_arguments
 from ..common.message_flags import message_flags
 from ..common.options import Command, Options, complete_names
 from .idle import explain_if_idle, find_queued_job
 from .search import explain_empty_search
-from .submit import arguments_for, pool_flags, spec_of, task_of, task_options
+from .submit import check_arguments, pool_flags, spec_of, task_of, task_options
 
 queue_argument = click.argument("queue", shell_complete=complete_names("queue"))
 
@@ -44,13 +45,12 @@ def call(
     Example:
       penstock job call forecast '{"assets": [0, 1, 2]}' --timeout 10s
     """
-    value = parse_json(arguments, "ARGUMENTS")
+    value = parse_arguments(arguments, "ARGUMENTS")
     job_options = select_given_options(values)
     local_task = task_of(options, queue, tasks, task)
-    spec = spec_of(queue, task, local_task, job_options)
+    spec = spec_of(queue, task, local_task, job_options).as_text([format_digits(value)])
     if local_task is not None:
-        # This only checks the arguments against the task's signature.
-        local_task._prepare((), arguments_for(local_task, value))
+        check_arguments(local_task, value)
 
     with options.connect() as client:
         # While waiting, tell the user if no pool takes the job.

@@ -21,7 +21,8 @@ from ...common.spreadsheets.csv_rows import Padded
 from ...common.spreadsheets.csv_writer import Text, strip_apostrophe
 from ...common.spreadsheets.numerals import COMMA, OTHER_MARK, Number, guess_decimal_mark, normalize_number
 from ...common.spreadsheets.table_file import Cell, TableFile
-from ..common.json_text import parse_json
+from ...protocol.digits import WrittenFloat, parse_float
+from ..common.json_text import parse_arguments
 
 KINDS: Final = ("str", "int", "float", "bool", "date", "datetime", "json")
 ANY: Final = "any"  # The kind of a column in which each cell is a number if it looks like one.
@@ -324,7 +325,7 @@ class Cells:
         if column in self._verbatim_columns:
             return str(text)
         if kind == "json":
-            return parse_json(
+            return parse_arguments(
                 text, self._table.describe_position(line, column), 'write it as JSON, such as [1, 2] or {"a": 1}'
             )
         try:
@@ -364,11 +365,12 @@ class Cells:
         # Digits alone give an integer. A REAL column gets a float instead, if that loses no digits.
         if kind != "float" and number.lstrip("+-").isdecimal():
             integer = int(number)
-            return float(integer) if kind == REAL and float(integer) == integer else integer
+            return WrittenFloat(number) if kind == REAL and float(integer) == integer else integer
         if kind == "int":
             return _parse_whole_number(number)
 
-        real = float(number)
+        # Without the task's annotation, the column may be meant for a `Decimal`. A workbook stores only floats.
+        real = float(number) if kind == "float" or type(text) is Number else parse_float(number)
         has_underflowed = not real and Decimal(number) != 0
         if has_underflowed or not math.isfinite(real):
             raise OverflowError(text)

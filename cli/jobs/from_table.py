@@ -14,9 +14,10 @@ import click
 
 from ...common.errors import InvalidArgument, NotFound, shown
 from ...common.text.decoding import text_lines
+from ...protocol.digits import drop_digits
 from ..common import output
 from ..common.flags import Decorated, apply_decorators
-from ..common.json_text import parse_json
+from ..common.json_text import parse_arguments
 
 if TYPE_CHECKING:
     from ...common.spreadsheets.table_file import TableFile
@@ -165,7 +166,7 @@ class Source(NamedTuple):
                     yield Row(
                         line,
                         {name: value if type(value) is str else json.dumps(value) for name, value in row.items()},
-                        row,
+                        drop_digits(row),
                     )
                 return
             table, indexes = self._read_table(content)
@@ -178,7 +179,8 @@ class Source(NamedTuple):
                 for name, index in columns
                 if (value := cells.read_value(line, index, texts[index])) is not MISSING
             }
-            yield Row(line, {name: cells.read_word(index, texts[index]) for name, index in columns}, labels)
+            words = {name: cells.read_word(index, texts[index]) for name, index in columns}
+            yield Row(line, words, drop_digits(labels))
 
     def _make_cells(self, table: TableFile, columns: list[int], declared: dict[str, str | None]) -> Cells:
         """Return the converter for the cells in `columns`, and print its notes for the user.
@@ -248,7 +250,7 @@ def _read_objects(content: TableInput, labels: Sequence[str]) -> Iterator[Row]:
         if not text.strip():
             continue
         location = f"{content.name}, line {line}"
-        if not isinstance(values := parse_json(text, location, hint), dict):
+        if not isinstance(values := parse_arguments(text, location, hint), dict):
             raise InvalidArgument(f"{location} is {shown(values)}", hint)
         columns.update(values)
         row_labels = {name: values.pop(name) for name in labels if name in values}

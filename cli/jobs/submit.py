@@ -19,13 +19,14 @@ from ...client.jobs.packed_jobs import PackedJobs
 from ...client.jobs.spec import JobSpec
 from ...common.errors import InvalidArgument
 from ...common.text.decoding import text_lines
+from ...protocol.digits import format_digits
 from ...protocol.headers import TYPED
 from ...protocol.job_needs import NEED_OPTIONS
 from ...protocol.values import unpack
 from ..common import output
 from ..common.exit_codes import OK
 from ..common.flags import Decorated, Decorator, apply_decorators, make_flag, select_given_options
-from ..common.json_text import EXAMPLE, parse_json
+from ..common.json_text import EXAMPLE, parse_arguments
 from ..common.message_flags import message_flags
 from ..common.once import once_option
 from ..common.options import DEMO_TASKS, Command, Options, complete_names, duration
@@ -193,6 +194,7 @@ def submit(
     # The task is known only with --tasks or for the demo. Its signature is used to check the arguments.
     task_object = task_of(options, queue, tasks, task)
     line_numbers = Numbers("Q")  # The input line of each job, as a compact array of integers.
+    digits: list[str] = []  # The header DIGITS of each job.
     with PackedJobs() as packed, PackedJobs() as packed_labels:
         # Read and check all jobs before any is submitted.
         if sources:
@@ -200,26 +202,22 @@ def submit(
                 rows = _read_row_arguments(source, arguments, task_object, labels, line_numbers, packed_labels)
                 with source.name_in_errors(len(sources) > 1):
                     # The task is None here, because `_read_row_arguments` checks the arguments itself.
-                    _pack_jobs(rows, None, packed, line_numbers)
+                    digits += _pack_jobs(rows, None, packed, line_numbers)
         elif array is not None:
-            _pack_jobs(
-                _expand_array(parse_json("{}" if arguments is None else arguments, "ARGUMENTS"), array),
-                task_object,
-                packed,
-            )
+            template = parse_arguments("{}" if arguments is None else arguments, "ARGUMENTS")
+            digits = _pack_jobs(_expand_array(template, array), task_object, packed)
         elif arguments == "-":
             with output.show_count(text_lines(sys.stdin.buffer), "lines") as texts:
-                _pack_jobs(_parse_json_lines(texts, line_numbers), task_object, packed, line_numbers)
+                digits = _pack_jobs(_parse_json_lines(texts, line_numbers), task_object, packed, line_numbers)
         elif arguments is not None:
-            _pack_jobs(
-                [parse_json(arguments, "ARGUMENTS", _suggest_usage(queue, arguments) or EXAMPLE)], task_object, packed
-            )
+            value = parse_arguments(arguments, "ARGUMENTS", _suggest_usage(queue, arguments) or EXAMPLE)
+            digits = _pack_jobs([value], task_object, packed)
         else:
             hint = _suggest_usage("QUEUE", queue) or "give a JSON value, - for the lines of stdin, or --from FILE"
             raise InvalidArgument("ARGUMENTS is missing", hint)
 
         job_options = options_for(len(packed), **values) | packed_labels.as_labels()
-        spec = spec_of(queue, task, task_object, job_options)
+        spec = spec_of(queue, task, task_object, job_options).as_text(digits)
         # TYPED tells the worker to rebuild the arguments from plain values, using the task's type annotations.
         if sources and task_object is not None and task_object._signature and task_object._signature.converts:
             spec = spec.with_headers({TYPED: True})
@@ -290,20 +288,23 @@ def _number_jobs(
 
 def _pack_jobs(
     job_arguments: Iterable[Any], task: Task[..., Any] | None, packed: PackedJobs, line_numbers: Sequence[int] = ()
-) -> None:
-    """Validate each job's arguments and add them to `packed`, or raise InvalidArgument.
+) -> list[str]:
+    """Validate each job's arguments, add them to `packed`, and return each job's header DIGITS. Raises InvalidArgument.
 
     `line_numbers` holds the line number of each job read so far, for error messages.
     """
+    digits = []
     for args in job_arguments:
         try:
             if task is not None:
-                task._prepare((), arguments_for(task, args))
+                check_arguments(task, args)
             packed.add(args)
+            digits.append(sys.intern(format_digits(args)))
         except InvalidArgument as error:
             if not line_numbers:
                 raise
             raise InvalidArgument(f"line {line_numbers[-1]}: {error.message}", error.hint) from error
+    return digits
 
 
 def spec_of(queue: str, name: str | None, task: Task[..., Any] | None, options: dict[str, Any]) -> JobSpec:
@@ -311,11 +312,11 @@ def spec_of(queue: str, name: str | None, task: Task[..., Any] | None, options: 
     return JobSpec(queue, name, options) if task is None else task._job_spec(options)._replace(unpack=None)
 
 
-def arguments_for(task: Task[..., Any], value: Any) -> dict[str, Any]:
-    """Return `value` as keyword arguments for a task. Raise InvalidArgument if it is not a dictionary."""
+def check_arguments(task: Task[..., Any], value: Any) -> None:
+    """Raise InvalidArgument unless a pool would accept this parsed JSON as the arguments of the task."""
     if not isinstance(value, dict):
         raise InvalidArgument(f"the arguments of the task {task.name} are {value!r}", "give a JSON object")
-    return value
+    task._prepare((), value)
 
 
 def task_of(options: Options, queue: str, module: str | None, name: str | None) -> Task[..., Any] | None:
@@ -382,7 +383,7 @@ def _read_row_arguments(
 
     The row's line number is appended to `line_numbers`, and any labels to `packed_labels`.
     """
-    shared_arguments = parse_json("{}" if shared_json is None else shared_json, "ARGUMENTS")
+    shared_arguments = parse_arguments("{}" if shared_json is None else shared_json, "ARGUMENTS")
     if not isinstance(shared_arguments, dict):
         raise InvalidArgument(
             f"ARGUMENTS is {json.dumps(shared_arguments)}", 'with --from, give an object such as {"seed": 1}'
@@ -413,7 +414,7 @@ def _parse_json_lines(texts: Iterable[str], line_numbers: Numbers[int]) -> Itera
     for number, text in enumerate(texts, 1):
         if text.strip():
             line_numbers.append(number)
-            yield parse_json(text, f"line {number}", JSON_LINES_HINT)
+            yield parse_arguments(text, f"line {number}", JSON_LINES_HINT)
 
 
 def _expand_array(template: Any, numbers: Iterable[int]) -> Iterator[Any]:

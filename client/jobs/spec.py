@@ -271,6 +271,8 @@ class JobSpec(NamedTuple):
             # Only the name of a built-in task gets the suffix for MPI.
             header[TASK] = _task_header(task + self._suffix if pool_option(str(task)) else task)
         header |= self.headers
+        if header[FROM] is None:  # This is the copy of a job that has no origin.
+            del header[FROM]
         if (limit := options.get("time_limit")) is not None:
             header[TIME_LIMIT] = SET_BY_CLIENTS[TIME_LIMIT].pack(limit, "time_limit")
         if (needs := pack_needs(options)) is not None:
@@ -293,7 +295,8 @@ class JobSpec(NamedTuple):
         """Validate the options, and return a single job. With `is_checked`, a topic will refuse the job."""
         if self.task and len(self.options) == ("create" in self.options) and not pool_option(self.task):
             header = {FROM: FROM_PYTHON, TASK: _task_header(self.task), **self.headers}
-            return PackedJob(body, header, {"jobs": True} if is_checked else {})
+            if header[FROM] is not None:
+                return PackedJob(body, header, {"jobs": True} if is_checked else {})
         args = properties_of(self.options, 1)
         return PackedJob(body, with_parent_ids(self.header(), args), {**args, "jobs": True} if is_checked else args)
 

@@ -39,5 +39,6 @@ def test_the_command_adds_the_same_schedule_as_python(desk: Desk) -> None:  # no
             client.schedules.add(QUEUE + "2", chores.report, {"days": 1}, every="1d", gpus=1, headers={"a": "b"})
     """)
     own, control = (desk.client.schedules.get(desk.queue + end) for end in ("", "2"))
-    assert (own.body, own.headers, own.properties) == (control.body, control.headers, control.properties)
+    assert (own.body, own.properties) == (control.body, control.properties)
+    assert own.headers == control.headers | {"penstock.from": "text"}
     assert own.properties["priority"] == 3

@@ -13,12 +13,14 @@ from starlette.testclient import TestClient
 import penstock
 from penstock.client.connection.operations import fetch_job_message
 from penstock.protocol import wire
-from penstock.protocol.headers import BUNDLE, CHECKED, OLD_CHECKED, REUSE, TYPED
+from penstock.protocol.headers import BUNDLE, CHECKED, DIGITS, FROM, OLD_CHECKED, REUSE, TYPED
+from penstock.protocol.values import pack
 from penstock.testing import Broker
 from penstock.web.api.jobs import JOB_OPTIONS
 
 from .test_pages import SAME_SITE, page
 
+TEXT = {FROM: "text"}
 OPTIONS: dict[str, Any] = {
     "task": "sum", "key": "a $b's", "priority": 4, "tenant": "acme", "max_failures": 2, "retry_delay": 1.001,
     "retry_backoff": "exponential", "retry_delay_max": 90, "retry_jitter": 0, "time_limit": 61.5, "ranks": 2,
@@ -41,9 +43,9 @@ def commands(web: TestClient, id: str) -> dict[str, str]:
     return {way: unescape(text) for way, text in re.findall(r'id="copy-(\w+)">([^<]*)', page(web, f"/jobs/{id}"))}
 
 
-def edited(web: TestClient, id: str) -> str:
+def edited(web: TestClient, id: str, arguments: str = '{"x": 1}') -> str:
     ((path, form),) = re.findall(r'action="([^"]*/submit)">(.*?)</form>', page(web, f"/jobs/{id}"), re.S)
-    fields = dict(re.findall(r'name="(\w+)" value="([^"]*)"', form)) | {"arguments": '{"x": 1}'}
+    fields = dict(re.findall(r'name="(\w+)" value="([^"]*)"', form)) | {"arguments": arguments}
     return web.post(path, data=fields, headers=SAME_SITE).headers["location"].removeprefix("/jobs/")
 
 
@@ -79,7 +81,34 @@ def test_a_copy_equals_the_job(
     else:
         done = run_command(shlex.split(text)[1:], b"", {"PENSTOCK_ENDPOINT": broker.endpoints[0]}, 60)
         assert done.returncode == 0, done.stderr
+    if way in ("curl", "Shell"):
+        control[1][0][FROM] = "text"
     assert stored(client, f"{queue}/4") == control
+
+
+def test_a_copy_keeps_the_digits_and_the_origin(web: TestClient, client: penstock.Client, queue: str) -> None:
+    arguments = '{"note": "2.50", "x": [0.5, 1.10, 7]}'
+    (id,) = web.post(f"/v1/queues/{queue}/jobs", content=arguments).json()["ids"]
+    assert stored(client, id)[1] == [{FROM: "text", DIGITS: "1:1.10"}]
+    assert " 1.10," in page(web, f"/jobs/{id}").partition("<textarea")[2].partition("</textarea")[0]
+    assert arguments in commands(web, id)["Shell"]
+    assert stored(client, eval(commands(web, id)["Python"]).id) == stored(client, id)
+    assert stored(client, edited(web, id, arguments)) == stored(client, id)
+    assert stored(client, edited(web, id, '{"x": [0.5, 1.1]}'))[1] == [{FROM: "text"}]
+
+    client.producer(queue).send(pack({"x": 1})).wait()  # This job comes from another language.
+    assert not any(stored(client, edited(web, f"{queue}/4"))[1] or ())
+
+
+def test_a_changed_schedule_keeps_its_digits(web: TestClient, client: penstock.Client, queue: str) -> None:
+    form = {"queue": queue, "every": "2h"}
+    web.post("/schedules/new", data=form | {"name": queue, "arguments": '{"x": 1.10}'}, headers=SAME_SITE)
+    assert "1.10" in page(web, f"/schedules/{queue}").partition("<textarea")[2]
+    web.post(f"/schedules/{queue}/change", data=form | {"every": "1h"}, headers=SAME_SITE)
+    schedule = client.schedules.get(queue)
+    assert (schedule.every_ms, schedule.headers) == (3_600_000, {FROM: "text", DIGITS: "0:1.10"})
+    web.post(f"/schedules/{queue}/change", data=form | {"arguments": '{"x": 1.1}'}, headers=SAME_SITE)
+    assert client.schedules.get(queue).headers == {FROM: "text"}
 
 
 def test_commands_that_would_lose_labels_or_types_are_not_offered(
@@ -94,7 +123,7 @@ def test_commands_that_would_lose_labels_or_types_are_not_offered(
 
 def test_a_copy_does_not_claim_checked_arguments(web: TestClient, client: penstock.Client, queue: str) -> None:
     job = client.submit(queue, {"x": 2}, headers={CHECKED: True, OLD_CHECKED: True, REUSE: "digest"})
-    assert stored(client, edited(web, job.id)) == stored(client, client.submit(queue, {"x": 1}).id)
+    assert stored(client, edited(web, job.id)) == stored(client, client.submit(queue, {"x": 1}, headers=TEXT).id)
 
 
 def test_a_copy_waits_for_the_retry_of_its_parent(web: TestClient, client: penstock.Client, queue: str) -> None:

@@ -108,7 +108,7 @@ def test_both_paths_give_the_same_responses_and_store_the_same_messages(
 
 
 def test_an_unexpected_exception_gives_status_500(web: TestClient, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(jobs, "send", lambda *args: 1 / 0)
+    monkeypatch.setattr(jobs, "send", lambda *args, **options: 1 / 0)
     with pytest.raises(ZeroDivisionError):  # The server gets the exception for its log.
         web.post("/v1/queues/q/jobs", json=1)
     tolerant = TestClient(web.app, headers=dict(web.headers), raise_server_exceptions=False)

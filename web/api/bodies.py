@@ -4,6 +4,7 @@ import json
 import re
 from base64 import b64encode
 from codecs import BOM_UTF8, BOM_UTF16_BE, BOM_UTF16_LE
+from collections.abc import Callable
 from dataclasses import dataclass
 from hashlib import sha256
 from typing import Annotated, Any, Final
@@ -15,6 +16,7 @@ from ...client.messages.message import BaseMessage
 from ...client.types.headers import TRACE, TRACE_STATE, trace_id
 from ...common.errors import ProtocolError, TooLarge
 from ...protocol import values
+from ...protocol.digits import parse_exactly
 from ..errors import Malformed
 
 JSON: Final = "application/json"
@@ -47,7 +49,12 @@ def accepts(request: Request, kind: str) -> bool:
     return kind in request.headers.get("accept", "")
 
 
-async def read_value(request: Request) -> Any:
+async def read_arguments(request: Request) -> Any:
+    """Parse a job's arguments like `read_value`, but keep the digits of their numbers for a `Decimal`."""
+    return await read_value(request, parse_exactly)
+
+
+async def read_value(request: Request, loads: Callable[[bytes], Any] = json.loads) -> Any:
     """Parse the request body as JSON or msgpack. Raise Malformed if it is invalid, and TooLarge if it is too large."""
     body = await request.body()
     is_packed = media_type(request) == MSGPACK
@@ -56,7 +63,7 @@ async def read_value(request: Request) -> Any:
         raise TooLarge(size, "send it with the Python client")
 
     try:
-        return values.unpack(body) if is_packed else json.loads(body)
+        return values.unpack(body) if is_packed else loads(body)
     except (ValueError, RecursionError, ProtocolError) as error:
         name = "msgpack" if is_packed else "JSON"
         raise Malformed(f"the body is not valid {name}: {error}", f"send JSON, or {MSGPACK}") from error

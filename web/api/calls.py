@@ -8,6 +8,7 @@ from starlette.requests import ClientDisconnect
 
 from ...client.jobs.call import TTL_OVER
 from ...client.jobs.outcomes import JobOutcome
+from ...client.jobs.written import mark_as_text
 from ...common.errors import InvalidArgument, JobFailed, PenstockError, Timeout
 from ...protocol.headers import HTTP_CALL
 from ...protocol.job_status import REFUSED_CALL, JobStatus
@@ -17,7 +18,7 @@ from ..call_job import CallJob
 from ..errors import Malformed
 from ..plain import json_text, run_conversion
 from .answers import ERRORS, Api
-from .bodies import JSON, MSGPACK, VALUE_BODY, accepts, check_result_size, get_trace_headers, read_value
+from .bodies import JSON, MSGPACK, VALUE_BODY, accepts, check_result_size, get_trace_headers, read_arguments
 from .jobs import JOB_OPTIONS
 from .kinds import WAIT_MAX_MS, QueryOptions, QueueName
 
@@ -53,7 +54,7 @@ async def call(
     """
     arguments = await _read_arguments(request, name)
     wait_s = options.pop("wait", WAIT_MAX_MS / 1000)
-    options.setdefault("max_failures", 1)
+    options = mark_as_text(name, arguments, {"max_failures": 1, **options})
     headers = {**get_trace_headers(request), HTTP_CALL: True}
     caller = caller_of(request)
 
@@ -85,7 +86,7 @@ async def _read_arguments(request: Request, queue: str) -> dict[str, Any]:
     if "idempotency-key" in request.headers:
         hint = f"post to /v1/queues/{queue}/jobs instead"
         raise Malformed("a call keeps no result, so it cannot have an Idempotency-Key", hint)
-    arguments = await read_value(request)
+    arguments = await read_arguments(request)
     if not isinstance(arguments, dict):
         raise InvalidArgument("the arguments are not named", 'send an object, such as {"text": "hello"}')
     return arguments

@@ -2,8 +2,12 @@
 
 from typing import Annotated, Any, Final
 
+from fastapi import Request
+
 from ...client.jobs.schedules import ScheduleOptions
+from ...client.jobs.written import mark_as_text
 from ...client.types.info import ScheduleInfo
+from ...protocol.digits import parse_exactly
 from ...protocol.operations import OPERATIONS
 from ..access import Caller
 from .answers import Api, Page, page_of
@@ -37,14 +41,17 @@ async def describe_schedule(name: Name, client: Caller) -> ScheduleInfo:
 
 @api.put("/schedules/{name}")
 async def put_schedule(
-    name: Name, client: Caller, schedule: Annotated[dict[str, Any], Fields(FIELDS, ["queue"])]
+    name: Name, request: Request, client: Caller, schedule: Annotated[dict[str, Any], Fields(FIELDS, ["queue"])]
 ) -> ScheduleInfo:
     """Create or replace a schedule.
 
     The broker creates a job with the arguments `args` each time the schedule is due. Give either a `cron` expression,
     which uses the time zone `tz`, or an interval `every_ms`.
     """
-    return await client.schedules.add(name, **for_client(schedule), replace=True)
+    options = for_client(schedule)
+    options["args"] = parse_exactly(await request.body()).get("args")  # FastAPI has read the numbers as floats.
+    options = mark_as_text(options["queue"], options["args"], options)
+    return await client.schedules.add(name, **options, replace=True)
 
 
 @api.delete("/schedules/{name}", status_code=204)

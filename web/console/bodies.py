@@ -7,6 +7,7 @@ from typing import Any, Final
 from ...common.errors import ProtocolError, visible
 from ...common.text.json_values import with_string_keys
 from ...protocol import values
+from ...protocol.digits import dump_exactly
 from .templates import cut
 
 ITEMS_MAX: Final = 200  # The most items to show from one list or dictionary.
@@ -45,7 +46,7 @@ def value_text(value: Any, indent: int | None = 2) -> str:
 def json_text(value: Any) -> str | None:
     """Format a value as JSON for editing, or return None if JSON cannot represent it exactly."""
     try:
-        text = json.dumps(value, ensure_ascii=False, indent=2, allow_nan=False)
+        text = dump_exactly(value, ensure_ascii=False, indent=2)
         return text if bool(json.loads(text) == value) and visible(text) == text else None
     except TypeError, ValueError, RecursionError:
         return None

@@ -1,6 +1,5 @@
 """Recovers the options of a stored job, and writes the commands that submit a copy of the job."""
 
-import json
 import shlex
 from collections.abc import Mapping
 from typing import Any, Final
@@ -9,14 +8,20 @@ from urllib.parse import urlencode
 from ...client.async_client import AsyncClient
 from ...client.connection import operations
 from ...client.connection.queue_ref import QueueRef
+from ...client.jobs.spec import JobSpec
+from ...client.jobs.written import mark_as_text
 from ...client.types.headers import TRACE, TRACE_STATE
 from ...client.types.job_ids import array_id
 from ...common.errors import InvalidArgument, NotFound
 from ...protocol import wire
+from ...protocol.digits import dump_exactly
 from ...protocol.headers import (
     AFTER,
     CHECKED,
+    DIGITS,
+    FROM,
     FROM_PARENTS,
+    FROM_TEXT,
     KEY,
     NEEDS,
     OLD_CHECKED,
@@ -43,6 +48,19 @@ def options_of(headers: Mapping[str, Any], properties: Mapping[str, Any]) -> dic
     # A job that replaces a running job has `on_failure` without having parents.
     copied_properties = {key: value for key, value in properties.items() if key != "on_failure" or options["after"]}
     return {name: value for name, value in options.items() if value is not None} | copied_properties
+
+
+def mark_origin(queue: str, arguments: Any, is_edited: bool, options: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the options of a stored job for its copy. Edited arguments are text, and others keep their origin."""
+    headers = options.get("headers") or {}
+    if is_edited:
+        return mark_as_text(queue, arguments, {**options, "headers": _without(headers, DIGITS) or None})
+    # The header's value None keeps a job of another language or release without an origin.
+    return {**options, "task": JobSpec(queue, options.get("task"), {}, {FROM: headers.get(FROM)})}
+
+
+def _without(headers: Mapping[str, Any], *names: str) -> dict[str, Any]:
+    return {name: value for name, value in headers.items() if name not in names}
 
 
 def to_client_options(options: Mapping[str, Any]) -> dict[str, Any]:
@@ -90,17 +108,17 @@ def commands_for(queue: str, arguments: Any, options: Mapping[str, Any]) -> dict
     A command is None if it cannot express all the options. The curl command expects the API's URL in `$U`, and the
     Authorization header in the file `key`.
     """
-    arguments_json = json.dumps(arguments, ensure_ascii=False)
-    headers = options.get("headers", {})
+    arguments_json = dump_exactly(arguments, ensure_ascii=False)
+    stored_headers = options.get("headers", {})
+    # The shell and curl say themselves that the arguments are text. Python needs the headers for that.
+    headers = _without(stored_headers, FROM, DIGITS)
+    python_headers = stored_headers if stored_headers.get(FROM) == FROM_TEXT else headers
+    options = _without(options, "headers")
     client_options = to_client_options(options)
 
     # Build the shell command. A list repeats its flag, and each header becomes `--header KEY=VALUE`.
     argv = ["penstock", "job", "submit", queue, arguments_json]
-    # The empty list removes the option `headers`, because the flags `--header` take its place.
-    flags = client_options | {
-        "headers": [],
-        "header": [f"{key}={header_value}" for key, header_value in headers.items()],
-    }
+    flags = client_options | {"header": [f"{key}={header_value}" for key, header_value in headers.items()]}
     for name, value in flags.items():
         for item in value if isinstance(value, list) else [value]:
             argv += [f"--{name.replace('_', '-')}", "none" if item is None else str(item)]
@@ -109,7 +127,8 @@ def commands_for(queue: str, arguments: Any, options: Mapping[str, Any]) -> dict
 
     # With curl, the options go into the URL's query, which can express neither headers nor None.
     url = f"$U/queues/{queue}/jobs?{urlencode(options, doseq=True, safe='/,')}".removesuffix("?")
-    keywords = "".join(f", {name}={value!r}" for name, value in client_options.items())
+    python_options = client_options | ({"headers": python_headers} if python_headers else {})
+    keywords = "".join(f", {name}={value!r}" for name, value in python_options.items())
     return {
         "Shell": shlex.join(argv)
         if headers_fit_flags and "".join(argv[5:]).isprintable()

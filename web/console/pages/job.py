@@ -1,21 +1,23 @@
 """The console page of one job."""
 
 import json
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Mapping
 from typing import Any, NamedTuple
 
 from starlette.datastructures import FormData
 
 from ....client.jobs.explaining import describe_with_cause
 from ....client.jobs.result_cells import flatten_result
+from ....client.jobs.written import mark_as_text
 from ....client.types.job_details import JobDetails, mask_environment
 from ....common.errors import InvalidArgument, NotFound, PenstockError, PermissionDenied
 from ....common.suggestions import adapt_suggested_commands
 from ....common.units import age_text
-from ....protocol.headers import FUNCTION
+from ....protocol.digits import parse_exactly, restore_digits
+from ....protocol.headers import DIGITS, FUNCTION
 from ....protocol.job_status import UNFINISHED, JobStatus, step_word
 from ..bodies import BYTES_MAX, json_text, value_text
-from ..copies import commands_for, copy_of, to_client_options
+from ..copies import commands_for, copy_of, mark_origin, to_client_options
 from ..page import Done, action, page
 from ..view import View
 
@@ -62,7 +64,6 @@ async def job(view: View, queue: str, offset: int) -> dict[str, Any]:
         "steps": [*_list_steps(details)],
         "arguments": details.call if is_pickled else "" if masked_arguments is None else value_text(masked_arguments),
         "debug": adapt_suggested_commands(f"penstock job debug {details.id}"),
-        "editable": editable_json,
         # The commands that submit a copy of the job are offered only if its arguments can be edited.
         "copy": await view.fetch_once("copy", lambda: _describe_copy(view, queue, details))
         if editable_json and masked_arguments is not None
@@ -119,7 +120,13 @@ async def _describe_copy(view: View, queue: str, details: JobDetails) -> dict[st
         options, unknown = await copy_of(view.client, details.id)
     except (InvalidArgument, NotFound, PermissionDenied) as error:
         return {"refusal": error.message}
-    return {"commands": commands_for(queue, details.arguments, options), "unknown": unknown}
+    arguments = _with_digits(details, options)
+    return {"editable": json_text(arguments), "commands": commands_for(queue, arguments, options), "unknown": unknown}
+
+
+def _with_digits(details: JobDetails, options: Mapping[str, Any]) -> Any:
+    """Return a job's arguments with their numbers as they were written. `options` come from `copy_of`."""
+    return restore_digits(details.arguments, options.get("headers", {}).get(DIGITS))
 
 
 @action("/jobs/{queue}/{offset:int}/cancel")
@@ -149,17 +156,26 @@ async def retry(view: View, form: FormData, queue: str, offset: int) -> Done:
 @action("/jobs/{queue}/submit")
 async def submit(view: View, form: FormData, queue: str) -> Done:
     """Submit a job. If the form names a job in `like`, the new job gets that job's options."""
-    options: dict[str, Any] = {"task": str(form.get("task", "")).strip() or None}
+    arguments = read_arguments(form)
     if "like" in form:
         options, _ = await copy_of(view.client, str(form["like"]))
-    job = await view.client.submit(queue, json_argument(form), **to_client_options(options))
+        original = _with_digits(await view.client.job(str(form["like"])).describe(), options)
+        options = mark_origin(queue, arguments, json_text(arguments) != json_text(original), options)
+    else:
+        options = mark_as_text(queue, arguments, {"task": str(form.get("task", "")).strip() or None})
+    job = await view.client.submit(queue, arguments, **to_client_options(options))
     return Done(f"{job.id} was submitted.", then=f"/jobs/{job.id}")
 
 
-def json_argument(form: FormData, field: str = "arguments") -> Any:
+def read_arguments(form: FormData) -> Any:
+    """Parse a job's arguments like `json_argument`, but keep the digits of their numbers for a `Decimal`."""
+    return json_argument(form, "arguments", parse_exactly)
+
+
+def json_argument(form: FormData, field: str, loads: Callable[[str], Any] = json.loads) -> Any:
     """Parse a form field as JSON, or return None if it is empty. Raise InvalidArgument if it is not valid JSON."""
     text = str(form.get(field, "")).strip()
     try:
-        return json.loads(text) if text else None
+        return loads(text) if text else None
     except (ValueError, RecursionError) as error:
         raise InvalidArgument(f"this is not valid JSON: {error}", 'write it as {"days": 1}') from error

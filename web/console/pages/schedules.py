@@ -11,19 +11,21 @@ from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 from cronsim import CronSim, CronSimError
 from starlette.datastructures import FormData
 
+from ....client.jobs.written import mark_as_text
 from ....client.types.info import ScheduleInfo
 from ....client.types.job_details import mask_environment, value_of
 from ....common.errors import InvalidArgument, NotFound, PermissionDenied, ProtocolError
 from ....common.units import duration_text
 from ....protocol import values
-from ....protocol.headers import COMMAND, TASK
+from ....protocol.digits import restore_digits
+from ....protocol.headers import COMMAND, DIGITS, FROM, TASK
 from ....protocol.job_status import UNFINISHED, JobStatus
 from ..bodies import body_text, json_text
-from ..copies import options_of, to_client_options
+from ..copies import mark_origin, options_of, to_client_options
 from ..page import Done, action, confirm, page
 from ..selection import part_of
 from ..view import View
-from .job import json_argument
+from .job import read_arguments
 
 UPCOMING: Final = 5
 # What each `missed` setting does about missed runs.
@@ -95,7 +97,7 @@ def _mask_body(info: ScheduleInfo) -> bytes | None:
 def _format_editable(info: ScheduleInfo) -> str | None:
     """Return a schedule's job arguments as JSON for editing, or None if JSON cannot represent them exactly."""
     try:
-        return json_text(values.unpack(info.body or b""))
+        return json_text(restore_digits(values.unpack(info.body or b""), info.headers.get(DIGITS)))
     except ProtocolError:  # The body is not a packed value.
         return None
 
@@ -137,7 +139,8 @@ async def add(view: View, form: FormData) -> Done:
     name = fields.pop("name")
     queue = fields.pop("queue")
     options: dict[str, Any] = {key: value for key, value in fields.items() if value}
-    await view.client.schedules.add(name, queue, json_argument(form), **options)
+    arguments = read_arguments(form)
+    await view.client.schedules.add(name, queue, arguments, **mark_as_text(queue, arguments, options))
     return Done(f"The schedule {name} was created.", then=f"/schedules/{name}")
 
 
@@ -156,10 +159,13 @@ async def change(view: View, form: FormData, name: str) -> Done:
     options |= {"tz": fields["tz"] or "UTC", "missed": fields["missed"] or "once", "overlap": "overlap" in form}
     # Use the form's arguments only if the user has edited them. Otherwise keep the stored body.
     if "arguments" in form and str(form["arguments"]).replace("\r\n", "\n").strip() != _format_editable(info):
-        options["args"] = json_argument(form)
+        options["args"] = read_arguments(form)
+        options = mark_origin(fields["queue"], options["args"], True, options)
+    elif fields["task"] or FROM in info.headers:  # A job's arguments are passed on as a value.
+        options["args"] = values.unpack_marked(info.body or b"")
+        options = mark_origin(fields["queue"], options["args"], False, options)
     else:
-        # The arguments of a task are passed on as a value, and any other body as raw bytes.
-        options |= {"args": values.unpack_marked(info.body or b"")} if fields["task"] else {"body": info.body or b""}
+        options["body"] = info.body or b""
 
     await view.client.schedules.add(name, **options, replace=True)
     # Keep a manual pause. A schedule that paused itself resumes, since the change may have fixed the cause.
