@@ -20,7 +20,7 @@ from hypothesis import strategies as st
 
 from penstock.common.errors import InvalidArgument, ProtocolError
 from penstock.protocol import values
-from penstock.protocol.values import ARRAY, NESTED_MAX, pack, unpack
+from penstock.protocol.values import ARRAY, NESTED_MAX, pack, pack_plain, unpack
 
 plain = st.recursive(
     st.none() | st.booleans() | st.integers(-(2**63), 2**64 - 1) | st.floats(allow_nan=False) | st.text() | st.binary(),
@@ -64,8 +64,8 @@ class Colour(str, enum.Enum):  # noqa: UP042  # its str() is "Colour.RED", which
     ],
     ids=repr,
 )
-def test_an_object_of_a_subclass_comes_back_as_its_base(value: Any, base: Any) -> None:
-    back = unpack(pack(value))
+def test_the_plain_form_of_a_subclass_is_its_base(value: Any, base: Any) -> None:
+    back = unpack(pack_plain(value))
     assert (back, type(back)) == (base, type(base))
 
 
@@ -129,8 +129,9 @@ def test_arrays_come_back_as_they_were(array: numpy.ndarray[Any, Any]) -> None:
     assert (back == array).all()
 
 
-def test_numpy_scalars_become_numbers() -> None:
-    back = unpack(pack([numpy.float32(2), numpy.int64(3), numpy.bool_(True), numpy.complex64(1j), numpy.str_("a")]))
+def test_the_plain_forms_of_numpy_scalars_are_numbers() -> None:
+    scalars = [numpy.float32(2), numpy.int64(3), numpy.bool_(True), numpy.complex64(1j), numpy.str_("a")]
+    back = unpack(pack_plain(scalars))
     assert back == [2.0, 3, True, 1j, "a"]
     assert list(map(type, back)) == [float, int, bool, complex, str]
 
@@ -160,13 +161,11 @@ class DataFrame:
         (numpy.zeros(2, [("x", "O")]), "dtype"),
         (numpy.zeros(2, [("x", ml_dtypes.bfloat16)]), "dtype"),
         (numpy.ma.masked, r"MaskedConstant.*x\.filled\(numpy\.nan\)"),
-        (numpy.datetime64("2030-01-01"), r"datetime64.*x\.item\(\)"),
         ("\ud800", "surrogates"),
         (Position(1), r"Position.*dataclasses\.asdict"),
         (DataFrame(), r"DataFrame.*to_dict\("),
-        (Path("a"), r"Path.*str\(x\)"),
-        (Decimal(1), r"Decimal.*str\(x\)"),
-        (enum.Enum("Level", "LOW").LOW, r"Level.*x\.value"),  # type: ignore[attr-defined]
+        (type("Folder", (Path,), {})("a"), r"Folder.*str\(x\)"),
+        (type("Money", (Decimal,), {})(1), r"Money.*str\(x\)"),
         (iter([1]), r"iterator.*list\(x\)"),
     ],
     ids=lambda value: type(value).__name__,
