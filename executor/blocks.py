@@ -13,7 +13,7 @@ from functools import partial
 from itertools import chain, islice
 from typing import Any, Final
 
-from ..client.jobs.functions import VERSIONED_CALL, name_of
+from ..client.jobs.functions import VERSIONED_CALL
 from ..client.jobs.outcomes import JobOutcome
 from ..client.jobs.spec import JobSpec, PackedJob
 from ..client.types.job_errors import INITIALIZER_FAILED, kind_of
@@ -154,17 +154,9 @@ class Blocks:
 
         for args in calls:
             if not self._is_pickled:
-                # Packing drops the name of a datetime's time zone, and counts that in `lost_zones`.
-                zone_count = values.lost_zones.count
                 items.append(values.pack([*args]))
-                if values.lost_zones.count != zone_count:
-                    self._warn_of_zones(zone_count)
             else:
                 items.append(args if NUMBERS.issuperset(map(type, args)) else self._pickle_arguments(args, used_values))
-
-    def _warn_of_zones(self, zone_count: int) -> None:
-        function = self._function.func if isinstance(self._function, partial) else self._function
-        values.lost_zones.warn_since(zone_count, f"an argument of {name_of(function)}")
 
     def _pickle_arguments(self, args: tuple[Any, ...], used_values: list[str]) -> bytes | list[Any]:
         """Return the pickled arguments of one call.
@@ -204,12 +196,9 @@ class Blocks:
 
         # The future gets a function that resubmits the calls that the block has not run.
         make_future = partial(BlockFuture, len(items), partial(self._submit_singles, body, template, items))
-        # Packing counts the datetimes that lose the name of their time zone, which deserves a warning.
-        zone_count = values.lost_zones.count
+        packed = self._maker.pack_body({**body, "block": True})
         # After one crash, the calls become single jobs. More attempts would only repeat the calls before the crash.
-        job = template._replace(body=values.pack({**body, "block": True}), args={**template.args, "max_failures": 1})
-        if values.lost_zones.count != zone_count and not self._is_pickled:  # A partial has arguments of its own.
-            self._warn_of_zones(zone_count)
+        job = template._replace(body=packed, args={**template.args, "max_failures": 1})
         return self._reader.submit(job, self._maker.options.pickled_results, begun, None, make_future)
 
     def _submit_singles(
@@ -227,7 +216,7 @@ class Blocks:
                 # Give plain bytes the form of such a list: the pickle, followed by two lists that are empty for
                 # built-in data.
                 call_fields = {"arguments": [data, [], []] if type(data) is bytes else data}
-            job = template._replace(body=values.pack(body | call_fields))
+            job = template._replace(body=self._maker.pack_body(body | call_fields))
             futures.append(self._reader.submit(job, self._maker.options.pickled_results))
         return futures
 

@@ -42,7 +42,6 @@ from ..client.code.program import BundleSettings, Program, may_take_code
 from ..client.connection.connection import Connection
 from ..client.connection.operations import list_pool_offers
 from ..client.connection.steps import Deadline, within
-from ..client.jobs.array_order import warn_of_fortran_order
 from ..client.jobs.functions import VERSIONED_CALL, function_job, make_pickling_error, make_python_mismatch_error
 from ..client.jobs.inputs import CLASSES, Inputs
 from ..client.jobs.spec import JobSpec, PackedJob
@@ -130,6 +129,9 @@ class CallMaker:
         self._values_header_cache: tuple[object, list[str], Mapping[str, str]] = None, [], NO_HEADER
         self._lock = threading.RLock()
 
+        # A pickled call has its classes in its pickles, so the quicker plain form is enough for it.
+        self.pack_body = values.pack_plain if options.is_pickled else values.pack
+
         # what the offers say about the pools
         self._may_take_code = True  # whether a pool may run code that is sent with jobs
         self._are_pools_here = options.is_local  # whether all known pools run on this host
@@ -179,12 +181,8 @@ class CallMaker:
                 kwargs = {**kwargs, CLASSES: [*classes]}
 
         body, template = self.body_of(spec, function, prepared, args, kwargs, used_values)
-        # `values.pack` counts each value that loses its named time zone. Warn if that happens to an argument.
-        zone_count = values.lost_zones.count
-        packed = values.pack(body)
+        packed = self.pack_body(body)
         header = template.header
-        if values.lost_zones.count != zone_count and not self.options.is_pickled:
-            values.lost_zones.warn_since(zone_count, f"an argument of {body['function']}")
 
         # Describe the call in a header, for people who look at the job. The broker keeps small arguments, so if these
         # are plain scalars, the header only has to name the function.
@@ -234,8 +232,6 @@ class CallMaker:
                     task, body = function_job(
                         function, args, kwargs, options.is_pickled, is_final, options.pickled_results
                     )
-                    if is_by_name and spec.uses_mpi:
-                        warn_of_fortran_order(body["function"], [args, kwargs])
 
                     header = NO_HEADER
                     if is_by_name and may_send_code:

@@ -7,7 +7,8 @@ neither import a module nor call a constructor. A reader that lacks the class ge
 import os
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import suppress
+from contextlib import contextmanager, suppress
+from contextvars import ContextVar
 from enum import Enum, Flag
 from functools import partial
 from typing import Any, Final
@@ -21,6 +22,19 @@ _MAIN: Final = "__main__"
 # The name of a class is [module, qualified name]. A class of a script has a third item, which is the name under which
 # other processes import that script.
 type ClassName = list[str]
+
+unknown_classes: Final = ContextVar[list[list[Any]] | None]("unknown_classes", default=None)
+
+
+@contextmanager
+def keep_unknown_classes() -> Iterator[list[list[Any]]]:
+    """Make `unpack` leave a value whose class is not loaded as an `ExtType`, which `pack` passes on unchanged.
+
+    Yield a list that gets the parts of each such value.
+    """
+    found: list[list[Any]] = []
+    with unknown_classes.set(found):
+        yield found
 
 
 def is_named_tuple(cls: type) -> bool:
@@ -52,37 +66,30 @@ def split_named_tuple(value: Any) -> list[Any] | None:
 
 
 class ClassFinder:
-    """Rebuilds the enum members and named tuples of one value. It searches for each class only once.
-
-    `missing_enums` collects the names of the enums that were not found, or that lacked a member.
-    """
+    """Rebuilds the enum members and named tuples of one value. It searches for each class only once."""
 
     def __init__(self) -> None:
-        self.missing_enums: list[ClassName] = []
         self._classes: dict[tuple[Any, ...], Any] = {}
 
     def rebuild_member(self, class_name: ClassName, member_name: str | None, plain: Any) -> Any:
-        """Return the member of an enum, or `plain` if this process has no such member."""
+        """Return the member of an enum, or None if this process has no such member."""
         key = (ENUM, *class_name)
         if key not in self._classes:
             self._classes[key] = _find_class(class_name, Enum, lambda cls: True)
 
         cls = self._classes[key]
-        member = None if cls is None else _find_member(cls, member_name, plain)
-        if member is None:
-            self.missing_enums.append(class_name)
-            return plain
-        return member
+        return None if cls is None else _find_member(cls, member_name, plain)
 
-    def rebuild_named_tuple(self, class_name: ClassName, fields: list[str], items: list[Any]) -> tuple[Any, ...]:
-        """Return a named tuple, or a plain tuple if this process has no class with that name and these fields."""
+    def rebuild_named_tuple(self, class_name: ClassName, fields: list[str], items: list[Any]) -> Any:
+        """Return a named tuple, or None if this process has no class with that name and these fields."""
         if type(items) is not list or len(items) != len(fields):
             raise TypeError("a named tuple must have one item for each field")
 
         key = (tuple(fields), *class_name)
         if key not in self._classes:
             self._classes[key] = _find_class(class_name, tuple, partial(_has_fields, key[0]))
-        return tuple.__new__(self._classes[key] or tuple, items)
+        cls = self._classes[key]
+        return None if cls is None else tuple.__new__(cls, items)
 
 
 def _has_fields(fields: tuple[str, ...], cls: Any) -> bool:

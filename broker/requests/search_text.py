@@ -3,11 +3,12 @@
 import re
 from typing import Any, Final
 
-from msgpack import packb
+from msgpack import ExtType, packb
 
 from ...common.errors import ProtocolError
 from ...protocol import received
 from ...protocol.limits import NESTING_MAX
+from ...protocol.values import NESTED_MAX, WITH_CLASS
 
 NUMBER: Final = re.compile(r"[-+]?(\d{1,19}|\d{1,30}\.\d{0,30}|\.\d{1,30})([eE][-+]?\d{1,3})?", re.ASCII)
 DECODED_MAX: Final = 64 << 10  # Larger bodies are not decoded, so the numbers in them are not found.
@@ -16,6 +17,14 @@ DECODED_MAX: Final = 64 << 10  # Larger bodies are not decoded, so the numbers i
 def encode_lowercase(text: str) -> bytes:
     """Encode a string and lowercase its ASCII letters, for case-insensitive search."""
     return text.encode(errors="replace").lower()
+
+
+def _find_plain_part(data: bytes) -> Any:
+    """Return the plain value in the data of an extension that carries a class, such as a NumPy number."""
+    match received.unpack(data, "a body", max_depth=NESTING_MAX):
+        case ["enum" | "namedtuple", _, _, plain] | [_, plain, *_]:
+            return plain
+    return None
 
 
 class SearchText:
@@ -47,7 +56,7 @@ class SearchText:
         except ProtocolError:  # A body may be any bytes.
             return self._text in body.lower()
 
-    def _is_in_value(self, value: Any) -> bool:
+    def _is_in_value(self, value: Any, depth: int = 0) -> bool:
         """Return whether a decoded value, or anything nested in it, equals the number or contains the string."""
         stack = [value]
         while stack:
@@ -62,6 +71,9 @@ class SearchText:
                     return True
                 case dict():
                     stack += [*item, *item.values()]
+                case ExtType(code=code, data=data) if code == WITH_CLASS and depth < NESTED_MAX:
+                    if self._is_in_value(_find_plain_part(data), depth + 1):
+                        return True
                 case list() | tuple():  # An extension type, such as a date, is a tuple that holds bytes.
                     # Skip the first item of such a tuple, which is the number of the type.
                     stack += item[1:] if isinstance(item, tuple) else item

@@ -19,7 +19,6 @@ import msgpack
 from ...common.durable_file import writing_durably
 from ...common.errors import AlreadyExists, InvalidArgument, PenstockError, PermissionDenied
 from ...common.text.decoding import ESCAPED_CHARS_MAX, LINE_MAX, text_lines
-from ...protocol import values
 from ..common import output
 from ..common.exit_codes import Refused
 from ..common.options import Command, Options
@@ -159,7 +158,7 @@ def to_json_record(record: dict[str, Any]) -> dict[str, Any]:
     that JSON cannot hold are packed with msgpack and encoded as base64.
     """
     if "table" in record:
-        row = row_fields(record["key"], values.unpack(record["value"]), record.get("expires"))
+        row = row_fields(record["key"], record["value"], record.get("expires"))
         return {"table": record["table"], **row}
     if "body" in record:
         body = record.pop("body")

@@ -26,7 +26,7 @@ import click
 
 from ...common.errors import visible
 from ...common.suggestions import adapt_suggested_commands
-from ...common.text import json_values
+from ...common.text.json_values import jsonable as jsonable
 from ...common.text.json_values import text_of as text_of
 from ...common.units import age_text, datetime_of, duration_text, moment_text, size_text
 
@@ -74,18 +74,6 @@ def _escape_unencodable(error: UnicodeError) -> tuple[str, int]:
     if not isinstance(error, UnicodeEncodeError):
         raise error
     return json.dumps(error.object[error.start : error.end])[1:-1], error.end
-
-
-def jsonable(value: Any) -> Any:
-    """Convert `value` to JSON types. If that drops the labels of a pandas Series, warn once for each command."""
-    warnings: set[str] = set()
-    converted = json_values.jsonable(value, warnings)
-    for warning in warnings:
-        context = click.get_current_context()
-        if warning not in context.meta:
-            context.meta[warning] = True
-            warn(warning, context.obj.json)
-    return converted
 
 
 def print_json(value: Any) -> None:

@@ -143,7 +143,7 @@ class _CellConverter:
         if not self._is_export and _count_items(value) > ARRAY_ITEMS_MAX:
             return self._describe(column, value)
         try:
-            return jsonable(value, self.warnings)
+            return jsonable(value, keeps_names=True)
         except InvalidArgument, RecursionError:  # The value is an unknown container, or contains itself.
             if self._is_export:
                 self._refused_types.setdefault(column, type(value).__name__)

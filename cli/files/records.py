@@ -342,9 +342,9 @@ class Importer:
     def _write_rows(self, table: str, records: list[Record]) -> None:
         with self._client.transaction(self._make_once_id(self._next_id())) as transaction:
             for record in records:
-                key, value, ttl = parse_row({name: value for name, value in record.items() if name != "table"})
+                key, data, ttl = parse_row({name: value for name, value in record.items() if name != "table"})
                 if ttl is None or ttl > 0:
-                    transaction.put(table, key, value, ttl=ttl)
+                    transaction._put_packed(table, key, data, ttl=ttl)
                     self._counts["rows"] += 1
 
     def _add_part(self, record: Record) -> None:

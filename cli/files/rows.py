@@ -15,6 +15,8 @@ from datetime import datetime
 from typing import TYPE_CHECKING, Any
 from zlib import crc32
 
+import msgpack
+
 from ...common.errors import InvalidArgument, PenstockError, PermissionDenied, shown
 from ...common.text.moments import next_moment
 from ...common.units import moment_ms
@@ -25,12 +27,13 @@ from ..common import output
 from ..common.json_text import parse_json
 
 if TYPE_CHECKING:
-    from ...client import Client, Row, Table
+    from ...client import Client, Table
+    from ...client.tables.rows import PackedRow
 
 END = "end"
 ROW_FIELDS = {"key", "value", "packed", "expires"}
-# A table row read from a file: its value, the seconds until it expires, and the length of its line.
-type FileRow = tuple[Any, float | None, int]
+# A table row read from a file: its packed value, the seconds until it expires, and the length of its line.
+type FileRow = tuple[bytes, float | None, int]
 EXAMPLE = 'give lines such as {"key": "pizza", "value": 10}'
 VALUE_LEVELS = 1024  # The deepest nesting of lists and dictionaries that msgpack supports.
 BATCH_BYTES = 4 << 20  # The most bytes of the input file that are imported in one request.
@@ -38,27 +41,33 @@ BATCH_BYTES = 4 << 20  # The most bytes of the input file that are imported in o
 
 def export_rows(table: Table) -> None:
     """Print a consistent snapshot of all rows as JSON lines in key order, followed by the end marker."""
-    rows: dict[str, Row] = {}
+    rows: dict[str, PackedRow] = {}
     # A watch reports the existing rows, and any changes meanwhile, until "current" says that the copy is complete.
     with table.watch() as changes:
         for change in changes:
             if change.kind == "current":
                 break
-            if change.row is None:
+            if change.packed is None:
                 del rows[change.key]
             else:
-                rows[change.key] = change.row
+                rows[change.key] = change.packed
 
     for key in sorted(rows):
-        output.print_line(output.json_text(row_fields(key, rows[key].value, rows[key].expires)))
+        row = rows[key]
+        output.print_line(output.json_text(row_fields(key, row.data, row.unpacked().expires)))
     output.print_line(json.dumps({END: len(rows)}))
 
 
-def row_fields(key: str, value: Any, expires: float | None) -> dict[str, Any]:
-    """Return the JSON object that represents a row in an export."""
-    fields = {"key": key} | (
-        {"value": value} if is_plain(value) else {"packed": b64encode(values.pack(value)).decode()}
-    )
+def row_fields(key: str, data: bytes, expires: float | None) -> dict[str, Any]:
+    """Return the JSON object that represents a row in an export, given the row's packed value.
+
+    Extension types are not decoded, because a value would lose the classes that this process has not loaded.
+    """
+    try:
+        value = msgpack.unpackb(data)
+    except ValueError:  # A key is not a string, for example.
+        value = data
+    fields = {"key": key} | ({"value": value} if is_plain(value) else {"packed": b64encode(data).decode()})
     return fields if expires is None else fields | {"expires": expires}
 
 
@@ -96,8 +105,8 @@ def import_rows(
         if isinstance(row, dict) and row.keys() == {END} and type(row[END]) is int:
             declared_count = row[END]
         else:
-            key, value, ttl = _check_row(row, number, value_max)
-            rows[key] = value, ttl, len(line)
+            key, data, ttl = _check_row(row, number, value_max)
+            rows[key] = data, ttl, len(line)
 
     if declared_count is None and replace:
         raise InvalidArgument(
@@ -128,15 +137,15 @@ def write_rows(client: Client, name: str, rows: dict[str, FileRow], once: str | 
     If a batch is refused, the error's hint and its `stored` attribute give the number of rows written so far.
     """
     written = repeated = 0
-    # `rows[key]` is (value, seconds until expiry, length of the line).
+    # `rows[key]` is (packed value, seconds until expiry, length of the line).
     for batch in split_into_batches(rows, lambda key: rows[key][2], CHANGES_MAX):
         live_keys = [key for key in batch if (ttl := rows[key][1]) is None or ttl > 0]
         try:
             # With `once`, each batch has its own id, so that the broker skips the batches that it has already written.
             with client.transaction(None if once is None else f"{once}/{_checksum(name, rows, batch)}") as transaction:
                 for key in live_keys:
-                    value, ttl, _ = rows[key]
-                    transaction.put(name, key, value, ttl=ttl)
+                    data, ttl, _ = rows[key]
+                    transaction._put_packed(name, key, data, ttl=ttl)
         except PenstockError as error:
             error.stored = written + repeated
             repeat_hint = f"{error.stored} of {len(rows)} rows are written: repeat the import when the cause is gone"
@@ -155,7 +164,10 @@ def _checksum(name: str, rows: dict[str, FileRow], keys: list[str]) -> str:
 
     It becomes part of the transaction's `once` id, so that reusing an id with other data does not skip that data.
     """
-    return f"{crc32(values.pack([name, *([key, rows[key][0]] for key in keys)])):08x}"
+    # These are the bytes of the packed list [name, [key, value], ...].
+    head = msgpack.Packer().pack_array_header(1 + len(keys)) + values.pack(name)
+    pairs = (b"\x92" + values.pack(key) + rows[key][0] for key in keys)
+    return f"{crc32(head + b''.join(pairs)):08x}"
 
 
 def _fetch_value_max(client: Client, name: str) -> int:
@@ -166,36 +178,39 @@ def _fetch_value_max(client: Client, name: str) -> int:
         return VALUE_MAX
 
 
-def _check_row(row: Any, number: int, value_max: int) -> tuple[str, Any, float | None]:
-    """Return a row's key, value and seconds until expiry.
+def _check_row(row: Any, number: int, value_max: int) -> tuple[str, bytes, float | None]:
+    """Return a row's key, packed value and seconds until expiry.
 
     Raise InvalidArgument for anything that the broker would refuse, so that the import fails before any row is written.
     """
     try:
-        key, value, ttl = parse_row(row)
-        size = len(values.pack(value))
+        key, data, ttl = parse_row(row)
     except InvalidArgument as error:
         raise InvalidArgument(f"line {number}: {error.message}", error.hint) from error
     except (ValueError, KeyError, TypeError, AttributeError, PenstockError) as error:
         raise InvalidArgument(f"line {number} is not a valid row: {shown(row)}", EXAMPLE) from error
-    if size > value_max:
+    if len(data) > value_max:
         raise InvalidArgument(
-            f"line {number}: the value has {size} bytes, and the table takes at most {value_max}",
+            f"line {number}: the value has {len(data)} bytes, and the table takes at most {value_max}",
             "raise its --max-value, or write larger data to a file",
         )
-    return key, value, ttl
+    return key, data, ttl
 
 
-def parse_row(row: Any) -> tuple[str, Any, float | None]:
-    """Parse an exported row into its key, value and seconds until expiry.
+def parse_row(row: Any) -> tuple[str, bytes, float | None]:
+    """Parse an exported row into its key, packed value and seconds until expiry.
 
     Raise InvalidArgument for an invalid time. A malformed row raises ValueError, KeyError or a similar error.
     """
-    value = values.unpack(b64decode(row["packed"], validate=True)) if "packed" in row else row["value"]
+    if "packed" in row:
+        data = b64decode(row["packed"], validate=True)
+        values.unpack(data)  # This only checks the bytes.
+    else:
+        data = values.pack(row["value"])
     if not KEY.fits(row["key"]) or not row.keys() <= ROW_FIELDS:
         raise ValueError(row)
     expires = row.get("expires")
-    return row["key"], value, None if expires is None else _seconds_until(expires)
+    return row["key"], data, None if expires is None else _seconds_until(expires)
 
 
 def _seconds_until(expires: Any) -> float:

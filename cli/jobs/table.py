@@ -73,14 +73,10 @@ def save_parquet(jobs: JobArray, target: str) -> int:
 
     parquet = import_library("pyarrow.parquet", "parquet")
     counts = Counter[str]()
-    warnings: set[str] = set()
     job_table = jobs._table()
-    table, json_columns = to_arrow(
-        (row | call_columns for row, call_columns in _read_rows(jobs, job_table, target, counts)), warnings
-    )
+    rows = (row | call_columns for row, call_columns in _read_rows(jobs, job_table, target, counts))
+    table, json_columns = to_arrow(rows)
 
-    for warning in warnings:
-        output.print_note(f"warning: {warning}")
     if json_columns:
         output.print_note(
             f"warning: Parquet has no type for these columns, so they hold JSON: {', '.join(json_columns)}"

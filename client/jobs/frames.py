@@ -11,6 +11,7 @@ from ...common.errors import InvalidArgument
 from ...common.installation import install_hint
 from ...common.spreadsheets.csv_writer import LateName
 from ...common.text.json_values import jsonable, to_python_values
+from ...common.text.plain_forms import to_plain_form, to_plain_forms
 
 MOMENTS: Final = ("job.started", "job.ended")
 EXACT_FLOATS: Final = 2**53  # A float holds every integer up to this size.
@@ -91,11 +92,18 @@ def _column_types(values: list[Any]) -> set[Any]:
     return kinds
 
 
+def _unify_scalars(cells: list[Any]) -> list[Any]:
+    """Replace the scalars of NumPy and pandas with Python's, so that a column with both still gets a narrow dtype."""
+    kinds = {kind for kind in set(map(type, cells)) if str(kind.__module__).partition(".")[0] in ("numpy", "pandas")}
+    return [to_plain_form(cell) if type(cell) in kinds else cell for cell in cells] if kinds else cells
+
+
 def to_pandas(rows: Iterable[Mapping[str, Any]]) -> Any:
     """Return a data frame in which each column has the narrowest dtype that keeps its values."""
     pandas = import_library("pandas", "pandas")
     series = {}
-    for name, values in _to_columns(rows).items():
+    for name, cells in _to_columns(rows).items():
+        values = _unify_scalars(cells)
         kinds = _column_types(values)
         has_gaps = any(value is None for value in values)
         # Mixed types and enums need the dtype `object`. With None, pandas infers the dtype.
@@ -113,31 +121,31 @@ def to_pandas(rows: Iterable[Mapping[str, Any]]) -> Any:
     return pandas.DataFrame(series)
 
 
-def _is_kept(value: Any, stored: Any, warnings: set[str] | None) -> bool:
+def _is_kept(value: Any, stored: Any) -> bool:
     """Return whether `stored`, which was read back from Arrow, still has everything that `value` has.
 
-    Arrow silently drops the masks of arrays, and the times in a column that also has dates. `warnings` collects the
-    warnings about conversions.
+    Arrow silently drops the masks of arrays, and the times in a column that also has dates.
     """
     if type(value).__name__ == "ndarray":  # A plain NumPy array has no mask to lose.
         return True
-    value = to_python_values(value, warnings)
+    value = to_python_values(value, keeps_durations=True)
     # Compare containers item by item. Arrow has turned the keys of a dictionary into strings.
     if isinstance(value, dict):
         names = (key.decode() if isinstance(key, bytes) else key for key in value)
-        return _is_kept([*value.values()], [stored[name] for name in names], warnings)
+        return _is_kept([*value.values()], [stored[name] for name in names])
     if isinstance(value, list | tuple | set | frozenset):
-        return all(_is_kept(item, stored_item, warnings) for item, stored_item in zip(value, stored, strict=True))
+        return all(_is_kept(item, stored_item) for item, stored_item in zip(value, stored, strict=True))
     return bool(value == stored or value != value)  # Only NaN differs from itself.
 
 
-def to_arrow(rows: Iterable[Mapping[str, Any]], warnings: set[str] | None = None) -> tuple[Any, list[str]]:
+def to_arrow(rows: Iterable[Mapping[str, Any]]) -> tuple[Any, list[str]]:
     """Return an Arrow table, and the names of the columns that hold JSON because no type of Parquet fits them."""
     arrow = import_library("pyarrow", "parquet")
     arrays = {}
     json_columns = []
-    for name, values in _to_columns(rows).items():
-        python_values = [to_python_values(value, warnings) for value in values]
+    for name, cells in _to_columns(rows).items():
+        values = [*map(to_plain_forms, cells)]
+        python_values = [to_python_values(value, keeps_durations=True) for value in values]
         # Each TypeError below leads to the fallback, which stores the column as JSON.
         try:
             if len(_column_types(python_values)) > 1:  # The column mixes types.
@@ -146,13 +154,10 @@ def to_arrow(rows: Iterable[Mapping[str, Any]], warnings: set[str] | None = None
             if "struct<>" in str(arrays[name].type):  # Parquet cannot store an empty dictionary.
                 raise TypeError(name)
             # Unless the values are strings or numbers, read them back to check that Arrow has lost nothing.
-            if not _column_types(python_values) <= {str, int, float} and not _is_kept(
-                values, arrays[name].to_pylist(), warnings
-            ):
+            is_simple = _column_types(python_values) <= {str, int, float}
+            if not is_simple and not _is_kept(values, arrays[name].to_pylist()):
                 raise TypeError(name)
         except arrow.ArrowException, LookupError, TypeError, ValueError, OverflowError:
             json_columns.append(name)
-            arrays[name] = arrow.array(
-                [None if value is None else json.dumps(jsonable(value, warnings)) for value in values]
-            )
+            arrays[name] = arrow.array([None if value is None else json.dumps(jsonable(value)) for value in values])
     return arrow.table(arrays), json_columns

@@ -2,7 +2,6 @@
 
 from collections import Counter, deque
 from collections.abc import Container, Iterator, Mapping
-from enum import Enum
 from functools import partial
 from typing import Any, Final
 
@@ -273,12 +272,8 @@ def _columns_of_mapping(name: str, mapping: Mapping[Any, Any], arguments: Any) -
         taken_by_arguments = arguments if isinstance(arguments, Mapping) else ("arguments",)
 
     columns = []
-    for key, cell in with_string_keys(mapping, _format_key).items():
+    for key, cell in with_string_keys(mapping).items():
         is_taken = key in _FIXED_COLUMNS or key.startswith(("result.", "job.")) or key in taken_by_arguments
         column = f"{name}.{key}" if name == "result" or is_taken else key
         columns.append((column, cell))
     return columns
-
-
-def _format_key(key: Any) -> str:
-    return str(key.value if isinstance(key, Enum) else key)

@@ -10,14 +10,13 @@ from typing import Any
 
 from ...common.errors import InvalidArgument, TooLarge
 from ...common.units import Duration, duration_ms
-from ...protocol import values
 from ..connection.closing import Closing
 from ..connection.sync_methods import SyncMethods
 from ..types.checks import check_iterable, check_list
 from ..types.guesses import explain_keywords
 from .ack_sender import check_delay_ms, check_outputs, check_text, nack_args, reject_args, release_args
 from .base_consumer import BaseConsumer
-from .message import BaseMessage
+from .message import BaseMessage, pack_result
 from .receipt import AckReceipt
 
 
@@ -306,7 +305,7 @@ class Consumer(SyncMethods, BaseConsumer[Message, AckReceipt], Closing):
         if not outputs:
             return self.complete_many([message], [result])
         self._check_open()
-        packed = values.pack(result)
+        packed = pack_result(message, result)
         outputs = check_outputs(outputs)
 
         with self._lock:
@@ -352,8 +351,11 @@ class Consumer(SyncMethods, BaseConsumer[Message, AckReceipt], Closing):
         result_iterable = (
             results if type(results) is list else check_iterable(results, "results", "one for each message")
         )
-        packed = [*map(values.pack, result_iterable)]
-        return self.complete_packed_many(messages, packed)
+        messages = check_list(messages, "messages", "messages")
+        results = [*result_iterable]
+        if len(messages) != len(results):
+            raise InvalidArgument(f"{len(results)} results for {len(messages)} messages", "give one for each")
+        return self.complete_packed_many(messages, [*map(pack_result, messages, results, strict=True)])
 
     def complete_packed_many(self, messages: Sequence[BaseMessage], results: Sequence[bytes]) -> AckReceipt:
         """Do the same as `complete_many`, with results that are already encoded as msgpack."""

@@ -8,7 +8,17 @@ from typing import TYPE_CHECKING, Any, overload
 
 from ...common.errors import InvalidArgument
 from ...protocol import values
-from ...protocol.headers import DUE, FROM_PARENTS, KEY, SCHEDULE, SCHEDULED, ZONE, client_header, select_user_headers
+from ...protocol.headers import (
+    DUE,
+    FROM,
+    FROM_PARENTS,
+    KEY,
+    SCHEDULE,
+    SCHEDULED,
+    ZONE,
+    client_header,
+    select_user_headers,
+)
 from ..types.guesses import HidingGuesses, correct_guesses
 from ..types.headers import Header
 from .delivery import Delivery, Span
@@ -22,6 +32,13 @@ def _import_from_json() -> Callable[[Any, Any], Any]:
     from ..values.json_events import from_json  # imported here because few programs need it
 
     return from_json
+
+
+def pack_result(message: Any, result: Any) -> bytes:
+    """Serialize the result of a job. A submitter that has not set the header FROM can read only the plain form."""
+    headers = message._delivery.headers if isinstance(message, BaseMessage) else None
+    knows_classes = headers is not None and FROM in (headers[message._index] or ())
+    return values.pack(result) if knows_classes else values.pack_plain(result)
 
 
 @correct_guesses("Message", "value data payload topic nak redelivered")

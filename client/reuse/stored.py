@@ -108,7 +108,7 @@ def with_options(parts: Parts, spec: JobSpec) -> Parts:
     visible_options = [options.get("ranks"), options.get("key"), sorted((options.get("headers") or {}).items())]
     if options.get("tenant") is not None:
         visible_options.append(PROPERTIES["tenant"].item_kind.pack(options["tenant"], "tenant"))
-    return {**parts, OPTIONS: sha256(values.pack(visible_options)).digest()}
+    return {**parts, OPTIONS: sha256(values.pack_plain(visible_options)).digest()}
 
 
 class StoredResults:

@@ -35,7 +35,7 @@ from ..connection.sync_methods import SyncMethods
 from ..jobs.spec import TaskLike
 from ..types.job_errors import pack_error, reason_of
 from ..types.message_options import JobOptions
-from .rows import Row, check_key, check_table, get_rows
+from .rows import Row, check_key, check_table, get_rows, pack_row
 from .transaction import ATTEMPTS_MAX, PAUSE_S, BaseTransaction
 
 BATCH: Final = 100  # the maximum number of messages in one transaction
@@ -78,7 +78,7 @@ class BaseFoldTransaction:
 
     def put(self, table: str, key: str, value: Any, *, ttl: Duration | None = None) -> None:
         """Write a row. It is deleted after `ttl`, which defaults to the table's `ttl`."""
-        self._change(table, key, _Change(values.pack(value), ttl))
+        self._change(table, key, _Change(pack_row(value), ttl))
 
     def add(self, table: str, key: str, amount: int, *, low: int | None = None, high: int | None = None) -> None:
         """Add `amount` to the integer in a row. A missing row counts as 0.
@@ -149,7 +149,7 @@ class BaseFoldTransaction:
             elif change.data is None:
                 transaction.delete(table, key)
             else:
-                transaction.put(table, key, values.unpack(change.data), ttl=change.ttl)
+                transaction._put_packed(table, key, change.data, ttl=change.ttl)
         for queue, body, task, options in self._sends:
             transaction.send(queue, body, task=task, **options)
         for message in messages:

@@ -1,5 +1,6 @@
 """The row types, and the requests that read rows."""
 
+import sys
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, NamedTuple, Protocol, runtime_checkable
 
@@ -52,6 +53,13 @@ class PackedRow(NamedTuple):
             raise ProtocolError(f"the row {shown(self.key)} cannot be read: {error.message}", hint) from error
         expires = None if self.expires_ms is None else self.expires_ms / 1000
         return Row(self.key, value, self.version, self.created, expires)
+
+
+def pack_row(value: Any) -> bytes:
+    """Serialize the value of a row. A NumPy integer becomes an `int`, because the broker can add only to that."""
+    numpy = sys.modules.get("numpy")
+    is_numpy_integer = numpy is not None and isinstance(value, numpy.generic) and value.dtype.kind in "iu"
+    return values.pack(int(value) if is_numpy_integer else value)
 
 
 class Leased(Protocol):

@@ -13,7 +13,7 @@ from typing import Any, NamedTuple, Self, Unpack
 
 from ...common.errors import Conflict, InvalidArgument, LimitReached, PenstockError, PermissionDenied
 from ...common.units import Duration
-from ...protocol import values, wire
+from ...protocol import wire
 from ...protocol.incarnations import INCARNATIONS
 from ...protocol.kinds import Milliseconds, Nullable
 from ...protocol.limits import CHANGES_MAX, DELAY_MAX_MS, SENDS_MAX
@@ -29,11 +29,12 @@ from ..jobs.spec import JobSpec, TaskLike, check_job_names, job_for, with_contex
 from ..jobs.submit import with_queue
 from ..jobs.support import TRANSACTION
 from ..messages.ack_batcher import merge_adjacent
+from ..messages.message import pack_result
 from ..messages.transacted import TransactedMessages
 from ..session.request import Request
 from ..types.headers import Header
 from ..types.message_options import JobOptions
-from .rows import Leased, Locked, Row, check_key, check_table, get_rows, lease_of
+from .rows import Leased, Locked, Row, check_key, check_table, get_rows, lease_of, pack_row
 
 ATTEMPTS_MAX = 10  # the maximum number of attempts in `Client.transact`
 PAUSE_S = 0.01  # the base of the random pause between attempts, which doubles each time
@@ -107,7 +108,13 @@ class BaseTransaction:
         lease: Leased | None = None,
     ) -> None:
         """Write a row in `table` when the transaction commits. The other arguments are the same as for `Table.put`."""
-        packed = values.pack(value)
+        self._put_packed(table, key, pack_row(value), version, ttl=ttl, lease=lease)
+
+    def _put_packed(
+        self, table: str, key: str, packed: bytes, version: int | None = None, *, ttl: Duration | None = None,
+        lease: Leased | None = None,
+    ) -> None:  # fmt: skip
+        """Do the same as `put`, with a value that is already packed."""
         version = EXPECTED_VERSION.pack(version, "version")
         lease_id = lease_of(lease)
         ttl_ms = TTL.pack(ttl, "ttl")
@@ -192,7 +199,7 @@ class BaseTransaction:
 
         The message must come from a consumer of the same client. Raises `LeaseLost` if it is already settled or lost.
         """
-        packed = values.pack(result)
+        packed = pack_result(message, result)
         lease, offset_range = self._settled.add(message)
         self._add("complete", [lease, [offset_range]])
         self._results.append(packed)

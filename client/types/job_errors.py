@@ -48,7 +48,7 @@ def pack_error(error: BaseException | Mapping[str, Any] | str) -> bytes:
         error = {"message": error}
     if not isinstance(error, Mapping):
         raise InvalidArgument(f"error is of type {type(error).__name__}", "give an exception, a dictionary or a string")
-    return values.pack(fit_error({"type": "", "message": "", "traceback": "", "rank": None, **error}))
+    return values.pack_plain(fit_error({"type": "", "message": "", "traceback": "", "rank": None, **error}))
 
 
 def fit_error(error: Mapping[str, Any]) -> dict[str, Any]:

@@ -55,7 +55,7 @@ def _convert_cell(value: Any, warnings: set[str]) -> str | int | float:
     if isinstance(value, float):
         return float(value)
 
-    value = jsonable(value, warnings)
+    value = jsonable(value)
     if isinstance(value, bool):
         return "TRUE" if value else "FALSE"
     if isinstance(value, float) or (isinstance(value, int) and abs(value) < EXACT_MAX):

@@ -8,33 +8,49 @@ from collections.abc import Callable, Mapping, Sequence, Set, Sized
 from typing import Any
 
 from ..errors import InvalidArgument
+from .plain_forms import to_plain_form, to_plain_forms
 
-LABELS_DROPPED = "a pandas Series is written as a list, without its labels: return x.to_frame() to keep them"
 EMPTY_ROWS_MAX = 10**7  # Without columns, a data frame of a few bytes can have any number of rows.
 _JSON_SCALARS = frozenset({str, int, bool, type(None)})
 
 
-def jsonable(value: Any, warnings: set[str] | None = None) -> Any:
+class _Duration:
+    """A duration in a data frame or Series. It is written as pandas writes it, so that pandas can read it back."""
+
+    def __init__(self, value: Any) -> None:
+        self.value = value
+
+    def __str__(self) -> str:
+        return str(self.value)
+
+    def isoformat(self) -> str:
+        return str(self.value.isoformat())
+
+
+def jsonable(value: Any, keeps_names: bool = False) -> Any:
     """Convert `value` to JSON types.
 
     Arrays become lists, and bytes become text or base64. JSON has no infinity or NaN, so these become the strings
-    "inf", "-inf" and "nan". If labels are dropped, a message is added to `warnings`.
+    "inf", "-inf" and "nan". With `keeps_names`, a named tuple becomes a dictionary and an enum member its name.
+    Otherwise they become their plain forms.
     """
     if type(value) in _JSON_SCALARS:
         return value
+    if not keeps_names and (value := to_plain_form(value)) is None:
+        return None
     if isinstance(value, (bytes, bytearray, memoryview)):
         return text_of(bytes(value))
     if isinstance(value, float):
         return value if math.isfinite(value) else str(value)
     if hasattr(type(value), "tolist"):  # An array, a NumPy scalar or a pandas Series.
-        return jsonable(to_python_values(value, warnings), warnings)
+        return jsonable(to_python_values(value), keeps_names)
     if isinstance(value, (str, int)):  # A subclass, such as an enum.
         return value
 
     # Turn any other value into a dictionary, a list or a string, and then convert its items.
     contents = contents_of(value)
     if isinstance(contents, dict):
-        return {key: jsonable(item, warnings) for key, item in contents.items()}
+        return {key: jsonable(item, keeps_names) for key, item in contents.items()}
     if isinstance(contents, str):
         return contents
 
@@ -42,7 +58,7 @@ def jsonable(value: Any, warnings: set[str] | None = None) -> Any:
     item_types = set(map(type, contents))
     if item_types <= _JSON_SCALARS or (item_types == {float} and math.isfinite(sum(contents))):
         return contents
-    return [jsonable(item, warnings) for item in contents]
+    return [jsonable(item, keeps_names) for item in contents]
 
 
 def contents_of(value: Any) -> dict[str, Any] | list[Any] | str:
@@ -73,7 +89,11 @@ def contents_of(value: Any) -> dict[str, Any] | list[Any] | str:
     raise InvalidArgument(f"a {kind.__module__}.{kind.__name__} has no JSON form", "use lists and dictionaries")
 
 
-def with_string_keys(items: Mapping[Any, Any], name_of: Callable[[Any], str] = str) -> dict[str, Any]:
+def _format_key(key: Any) -> str:
+    return key if type(key) is str else str(to_plain_forms(key))
+
+
+def with_string_keys(items: Mapping[Any, Any], name_of: Callable[[Any], str] = _format_key) -> dict[str, Any]:
     """Return a copy of `items` whose keys are converted to distinct strings with `name_of`.
 
     A key that is not a string gets a number if its name is taken: {1: a, "1": b} gives the keys "1 (2)" and "1".
@@ -97,24 +117,30 @@ def with_string_keys(items: Mapping[Any, Any], name_of: Callable[[Any], str] = s
     return renamed
 
 
-def to_python_values(value: Any, warnings: set[str] | None) -> Any:
+def to_python_values(value: Any, keeps_durations: bool = False) -> Any:
     """Convert a NumPy array, a NumPy scalar or a pandas Series to Python values. Return other values unchanged.
 
-    If a Series has labels other than 0, 1, 2 and so on, they are lost, and a message is added to `warnings`.
+    A Series becomes a dictionary with its labels, or a list if its rows are merely numbered from 0. Its durations
+    are prepared for printing, unless `keeps_durations` is true.
     """
     if not hasattr(type(value), "tolist"):
         return value
 
-    # The attribute `iloc` identifies a pandas Series.
-    if warnings is not None and hasattr(value, "iloc") and _list_cells(value.index) != [*range(len(value))]:
-        warnings.add(LABELS_DROPPED)
-    if hasattr(type(value), "iloc"):
+    if hasattr(type(value), "iloc"):  # A pandas Series.
+        if _has_labels(value):
+            return _contents_of_pandas(value, keeps_durations)
         # `_list_cells` turns missing values into None. In a Series of floats, they stay NaN.
-        return value.tolist() if value.dtype.name.startswith("float") else _list_cells(value)
+        return value.tolist() if value.dtype.name.startswith("float") else _list_cells(value, keeps_durations)
 
     converted = (_convert_dates(value) if type(value).__module__.startswith("numpy") else value).tolist()
     # Python has no type for a long double, so `tolist` returns it unchanged. Use its string instead.
     return str(converted) if type(converted) is type(value) else converted
+
+
+def _has_labels(series: Any) -> bool:
+    index = series.index
+    is_numbered = index.dtype.kind in "iu" and index.tolist() == [*range(len(index))]
+    return index.name is not None or not is_numbered
 
 
 def _convert_dates(array: Any) -> Any:
@@ -145,16 +171,16 @@ def _convert_dates(array: Any) -> Any:
     return array
 
 
-def _contents_of_pandas(value: Any) -> dict[str, Any]:
+def _contents_of_pandas(value: Any, keeps_durations: bool = False) -> dict[str, Any]:
     """Return a data frame in the form that pandas calls "tight", or a Series in a similar form."""
     if value.empty and len(value) > EMPTY_ROWS_MAX:
         raise InvalidArgument(f"a data frame without columns has {len(value):,} rows", "read it in Python")
 
-    fields = {"index": _list_cells(value.index), "index_names": [*value.index.names]}
+    fields = {"index": _list_cells(value.index, keeps_durations), "index_names": [*value.index.names]}
     if value.attrs:
         fields["attrs"] = value.attrs
     if value.ndim == 1:  # A Series.
-        return fields | {"name": value.name, "data": _list_cells(value)}
+        return fields | {"name": value.name, "data": _list_cells(value, keeps_durations)}
 
     columns = [_list_cells(column) for _, column in value.items()]
     # Transpose the columns into rows. The index is zipped in and dropped, so that a frame without columns keeps its
@@ -163,15 +189,17 @@ def _contents_of_pandas(value: Any) -> dict[str, Any]:
     return {"columns": _list_cells(value.columns), "column_names": [*value.columns.names], **fields, "data": rows}
 
 
-def _list_cells(column: Any) -> list[Any]:
+def _list_cells(column: Any, keeps_durations: bool = False) -> list[Any]:
     """Return the values of a pandas column or index, with None for each missing value."""
     if hasattr(type(column), "levels"):
         column = column.set_names([None] * column.nlevels)  # A level's name may be another level's number.
-        levels = [_list_cells(column.get_level_values(level)) for level in range(column.nlevels)]
+        levels = [_list_cells(column.get_level_values(level), keeps_durations) for level in range(column.nlevels)]
         return [*zip(*levels, strict=True)] if len(levels) > 1 else levels[0]
-    return [
-        None if is_missing else value for value, is_missing in zip(column.tolist(), column.isna().tolist(), strict=True)
-    ]
+
+    cells = column.tolist()
+    if column.dtype.kind == "m" and not keeps_durations:
+        cells = [*map(_Duration, cells)]
+    return [None if is_missing else cell for cell, is_missing in zip(cells, column.isna().tolist(), strict=True)]
 
 
 def text_of(body: bytes) -> str:

@@ -8,6 +8,7 @@ copy of the submitting program's code, and `programs.entered` is set once this p
 """
 
 import pickle
+import sys
 from collections.abc import Callable, Mapping, Sequence
 from functools import lru_cache, partial
 from types import FunctionType, ModuleType
@@ -49,7 +50,14 @@ class CallLoader:
         """Do nothing, because the function is not known before the call is loaded."""
 
     def load(self, body: bytes, headers: Headers) -> LoadedCall:
-        return self._load(arguments_of(body))
+        fields = arguments_of(body)
+        if self.is_pickled or not values.may_name_classes(body):
+            return self._load(fields)
+
+        # Loading a call imports its function's module, which may define the classes of the arguments.
+        is_imported = str(fields.get("function")).partition(":")[0] in sys.modules
+        call = self._load(fields)
+        return call if is_imported else self._load(arguments_of(body))
 
     def load_batch(self, jobs: list[dict[str, Any]], spare: tuple[Running, bytes] | None = None) -> LoadedCall:
         """Load this rank's jobs of an MPI batch task as one call, whose only argument is the list of their arguments.

@@ -7,10 +7,16 @@ import signal
 import sys
 import time as clock
 from base64 import b64encode
+from collections import Counter, deque, namedtuple
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, date, datetime, time, timedelta
+from decimal import Decimal
+from enum import Enum
 from importlib import import_module
 from itertools import count
+from pathlib import Path
+from uuid import UUID
+from zoneinfo import ZoneInfo
 
 import numpy
 import pytest
@@ -19,7 +25,7 @@ from laws.values.source import Draw
 
 from penstock.cli.main import run
 from penstock.common.errors import InvalidArgument
-from penstock.common.text.json_values import LABELS_DROPPED, jsonable
+from penstock.common.text.json_values import jsonable
 from penstock.protocol import arrays, values
 
 pandas = pytest.importorskip("pandas")
@@ -49,6 +55,8 @@ def sparse_row(name):
     return matrix, {"shape": [1, 3], "coords": [[0], [1]], "data": [2.5]}, served
 
 
+Size = Enum("Size", "SMALL LARGE")
+Point = namedtuple("Point", "x y")
 GRID, RECORDS = numpy.array([[1, 2], [3, 4]]), numpy.array([(1, 0.5)], [("n", "<i4"), ("x", "<f8")])
 TIMES = numpy.array(["2030-01-02T03", "NaT"], "M8[ns]")
 CELLS = [[0.1 + 0.2, 2**53 - 1, "007", "x"], [None, 2, "=1+1", None]]
@@ -82,9 +90,31 @@ ROWS = {
     "masked": row(numpy.ma.masked_equal([1, -9], -9), [1, None]),
     "series": row(
         pandas.Series([1.5, 2.5], ["a", "a"], name="x"),
-        [1.5, 2.5],
-        {"name": "x", "index": ["a", "a"], "index_names": [None], "data": [1.5, 2.5]},
+        {"index": ["a", "a"], "index_names": [None], "name": "x", "data": [1.5, 2.5]},
     ),
+    "numbered series": row(
+        pandas.Series([1.5, 2.5]),
+        [1.5, 2.5],
+        {"name": None, "index": [0, 1], "index_names": [None], "data": [1.5, 2.5]},
+    ),
+    "Decimal": row(Decimal("1.10"), "1.10"),
+    "UUID": row(UUID(int=0), "00000000-0000-0000-0000-000000000000"),
+    "Path": row(Path("a/b"), "a/b"),
+    "enum": row(Size.LARGE, 2),
+    "named tuple": row(Point(numpy.int64(1), 2), [1, 2]),
+    "deque": row(deque([1, 2], 5), [1, 2]),
+    "Counter": row([Counter([Size.LARGE, (numpy.int64(1), "a")])], [{"2": 1, "(1, 'a')": 1}]),
+    "NumPy float": row(numpy.float32(0.5), 0.5),
+    "NumPy integer": row(numpy.int64(2**60), 2**60, str(2**60)),
+    "NumPy boolean": row(numpy.True_, True),
+    "NumPy date": row(numpy.datetime64("2030-01-02", "ns"), "2030-01-02 00:00:00", "2030-01-02T00:00:00"),
+    "Fortran": row(numpy.asfortranarray(GRID), [[1, 2], [3, 4]], encoded(GRID)),
+    "recarray": row(RECORDS.view(numpy.recarray), [[1, 0.5]], encoded(RECORDS, fields=[["n", "<i4"], ["x", "<f8"]])),
+    "zone": row(
+        datetime(2030, 1, 2, tzinfo=ZoneInfo("Europe/Berlin")), "2030-01-02 00:00:00+01:00", "2030-01-02T00:00:00+01:00"
+    ),
+    "Timestamp": row(pandas.Timestamp(1), "1970-01-01 00:00:00.000000001", "1970-01-01T00:00:00.000000001"),
+    "Timedelta": row(pandas.Timedelta(seconds=1.5), "0:00:01.500000"),
     "table": row(pandas.DataFrame(CELLS, LEVELS, NAMES), tight(NAMES, [["n", 1]] * 2, CELLS, [1, "shop"])),
     "dates": row(
         pandas.DataFrame({"n": pandas.array([1, None])}, pandas.to_datetime(["2030-01-02", None])),
@@ -165,9 +195,7 @@ def test_a_value_comes_out_whole(kind, shape, client, queue, command, web, tmp_p
     value, printed, served = map(SHAPES[shape], ROWS[kind])
 
     def out(*words):
-        found = command(*words)
-        assert found.err.count(LABELS_DROPPED) == (kind == "series")
-        return found.out
+        return command(*words).out
 
     id = finished(client, queue, value)
     assert json.loads(out("job", "result", id)) == json.loads(out("job", "result", id, "--json")) == printed
@@ -181,7 +209,6 @@ def test_a_value_comes_out_whole(kind, shape, client, queue, command, web, tmp_p
     said = command("job", "result", queue, "--parquet", str(tmp_path / "saved")).err
     (stored,) = parquet.read_table(tmp_path / "saved")["result"].to_pylist()
     assert (json.loads(stored) if "hold JSON: result" in said else jsonable(stored)) == printed
-    assert (LABELS_DROPPED in said) == (kind == "series")
     (cell,) = client.job_array(id).to_pandas()["result"]
     assert cell == value if isinstance(value, timedelta) else jsonable(cell) == printed
     with ThreadPoolExecutor() as worker:
@@ -208,7 +235,12 @@ def test_generated_series_and_dates_are_written_as_their_plain_values(draw_items
         if draw_items is draw_column:
             expression = f"pandas.Series({expression}, {draw_index(draw)})"
         arrived = values.unpack(values.pack(evaluate(expression)))
-        assert jsonable(arrived) == jsonable(as_pandas_writes(items)), expression
+        written = jsonable(arrived)
+        if type(written) is dict:  # A Series with labels has null for each gap, as a data frame has.
+            assert len(written["index"]) == len(items)
+            written = written["data"]
+            items = [None if item != item else item for item in items]
+        assert written == jsonable(as_pandas_writes(items)), expression
 
 
 def test_counts_by_one_column_can_be_looked_up_again():

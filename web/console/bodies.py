@@ -4,8 +4,11 @@ import json
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
-from ...common.errors import ProtocolError, visible
+from msgpack import ExtType
+
+from ...common.errors import InvalidArgument, ProtocolError, visible
 from ...common.text.json_values import with_string_keys
+from ...common.text.plain_forms import to_plain_form
 from ...protocol import values
 from ...protocol.digits import dump_exactly
 from .templates import cut
@@ -44,11 +47,16 @@ def value_text(value: Any, indent: int | None = 2) -> str:
 
 
 def json_text(value: Any) -> str | None:
-    """Format a value as JSON for editing, or return None if JSON cannot represent it exactly."""
+    """Format a value as JSON for editing, or return None if JSON cannot represent it exactly.
+
+    Read the value within `keep_unknown_classes`, or else the member of an unknown enum would look like a plain value.
+    """
     try:
         text = dump_exactly(value, ensure_ascii=False, indent=2)
+        if values.pack(value) != values.pack_plain(value):  # A `Counter`, for example, equals its JSON.
+            return None
         return text if bool(json.loads(text) == value) and visible(text) == text else None
-    except TypeError, ValueError, RecursionError:
+    except InvalidArgument, TypeError, ValueError, RecursionError:
         return None
 
 
@@ -57,6 +65,7 @@ def _to_displayable(value: Any, depth: int) -> Any:
 
     `depth` is the nesting level of `value`. Bytes become their size, and an array becomes a one-line summary.
     """
+    value = to_plain_form(values.unpack(values.pack(value)) if type(value) is ExtType else value)
     if isinstance(value, str):
         return cut(value, STRING_MAX)
     if isinstance(value, (int, float, bool, type(None))):
@@ -73,7 +82,7 @@ def _to_displayable(value: Any, depth: int) -> Any:
         # Zipping with the range stops after `ITEMS_MAX` items. Sets cannot be sliced.
         items = [_to_displayable(item, depth + 1) for item, _ in zip(value, range(ITEMS_MAX), strict=False)]
         return items + ([f"… {len(value) - ITEMS_MAX:,} more"] if len(value) > ITEMS_MAX else [])
-    if hasattr(value, "dtype") and hasattr(value, "tobytes"):  # A NumPy array.
+    if hasattr(value, "dtype") and hasattr(value, "tobytes") and hasattr(value, "__iter__"):  # A NumPy array.
         first_items = ", ".join(f"{item}" for item in value.ravel()[:5].tolist())
         return f"{value.dtype} array {tuple(value.shape)}: {first_items}{', …' if value.size > 5 else ''}"
     return cut(str(value), STRING_MAX)

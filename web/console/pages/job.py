@@ -16,6 +16,7 @@ from ....common.units import age_text
 from ....protocol.digits import parse_exactly, restore_digits
 from ....protocol.headers import DIGITS, FUNCTION
 from ....protocol.job_status import UNFINISHED, JobStatus, step_word
+from ....protocol.named_classes import keep_unknown_classes
 from ..bodies import BYTES_MAX, json_text, value_text
 from ..copies import commands_for, copy_of, mark_origin, to_client_options
 from ..page import Done, action, page
@@ -118,10 +119,13 @@ async def _describe_copy(view: View, queue: str, details: JobDetails) -> dict[st
     """Return what the page offers for copying a job, or the reason why the job cannot be copied."""
     try:
         options, unknown = await copy_of(view.client, details.id)
+        with keep_unknown_classes():
+            arguments = _with_digits(await view.client.job(details.id).describe(), options)
     except (InvalidArgument, NotFound, PermissionDenied) as error:
         return {"refusal": error.message}
-    arguments = _with_digits(details, options)
-    return {"editable": json_text(arguments), "commands": commands_for(queue, arguments, options), "unknown": unknown}
+    if (editable := json_text(arguments)) is None:
+        return {"refusal": "its arguments have classes that JSON cannot represent"}
+    return {"editable": editable, "commands": commands_for(queue, arguments, options), "unknown": unknown}
 
 
 def _with_digits(details: JobDetails, options: Mapping[str, Any]) -> Any:

@@ -20,6 +20,7 @@ from ....protocol import values
 from ....protocol.digits import restore_digits
 from ....protocol.headers import COMMAND, DIGITS, FROM, TASK
 from ....protocol.job_status import UNFINISHED, JobStatus
+from ....protocol.named_classes import keep_unknown_classes
 from ..bodies import body_text, json_text
 from ..copies import mark_origin, options_of, to_client_options
 from ..page import Done, action, confirm, page
@@ -97,7 +98,8 @@ def _mask_body(info: ScheduleInfo) -> bytes | None:
 def _format_editable(info: ScheduleInfo) -> str | None:
     """Return a schedule's job arguments as JSON for editing, or None if JSON cannot represent them exactly."""
     try:
-        return json_text(restore_digits(values.unpack(info.body or b""), info.headers.get(DIGITS)))
+        with keep_unknown_classes():
+            return json_text(restore_digits(values.unpack(info.body or b""), info.headers.get(DIGITS)))
     except ProtocolError:  # The body is not a packed value.
         return None
 
@@ -162,7 +164,8 @@ async def change(view: View, form: FormData, name: str) -> Done:
         options["args"] = read_arguments(form)
         options = mark_origin(fields["queue"], options["args"], True, options)
     elif fields["task"] or FROM in info.headers:  # A job's arguments are passed on as a value.
-        options["args"] = values.unpack_marked(info.body or b"")
+        with keep_unknown_classes():
+            options["args"] = values.unpack_marked(info.body or b"")
         options = mark_origin(fields["queue"], options["args"], False, options)
     else:
         options["body"] = info.body or b""

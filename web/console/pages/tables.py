@@ -8,6 +8,7 @@ from ....client.overview import make_name_filter
 from ....client.tables.rows import Row
 from ....client.types.queues import TableInfo
 from ....common.errors import NotFound
+from ....protocol.named_classes import keep_unknown_classes
 from ....protocol.queue_options import TABLE
 from ..bodies import json_text, value_text
 from ..options import fields_of
@@ -53,7 +54,8 @@ async def table(view: View, name: str) -> dict[str, Any]:
 @page("/tables/{name}/row", "row.html")
 async def row(view: View, name: str) -> dict[str, Any]:
     key = view.args.get("id", "")
-    table_row = await view.client.table(name).get(key)
+    with keep_unknown_classes():
+        table_row = await view.client.table(name).get(key)
     if table_row is None:
         raise NotFound(f"the table {name} has no row {key!r}", "it may have been deleted, or it may have expired")
     return {"name": name, "row": table_row, "text": value_text(table_row.value), "editable": json_text(table_row.value)}
