@@ -71,7 +71,7 @@ class ClassFinder:
     def __init__(self) -> None:
         self._classes: dict[tuple[Any, ...], Any] = {}
 
-    def rebuild_member(self, class_name: ClassName, member_name: str | None, plain: Any) -> Any:
+    def rebuild_member(self, class_name: ClassName, member_name: str | None, equals_plain: bool, plain: Any) -> Any:
         """Return the member of an enum, or None if this process has no such member."""
         key = (ENUM, *class_name)
         if key not in self._classes:

@@ -22,7 +22,7 @@ def encode_lowercase(text: str) -> bytes:
 def _find_plain_part(data: bytes) -> Any:
     """Return the plain value in the data of an extension that carries a class, such as a NumPy number."""
     match received.unpack(data, "a body", max_depth=NESTING_MAX):
-        case ["enum" | "namedtuple", _, _, plain] | [_, plain, *_]:
+        case ["enum" | "namedtuple", *_, plain] | [_, plain, *_]:
             return plain
     return None
 

@@ -20,6 +20,7 @@ import pytest
 
 from penstock.common.errors import InvalidArgument, ProtocolError
 from penstock.protocol import standard_classes, values
+from penstock.protocol.named_classes import keep_unknown_classes
 from penstock.protocol.values import WITH_CLASS, MarkedKey, pack, pack_plain, unpack
 
 BERLIN = ZoneInfo("Europe/Berlin")
@@ -133,7 +134,7 @@ def with_class(*content):
 def test_a_reader_without_the_class_gets_the_plain_value_and_imports_nothing(tmp_path, monkeypatch):
     (tmp_path / "not_loaded.py").write_text("import enum\nSize = enum.Enum('Size', 'SMALL')")
     monkeypatch.syspath_prepend(tmp_path)
-    member = with_class("enum", ["not_loaded", "Size"], "SMALL", 1)
+    member = with_class("enum", ["not_loaded", "Size"], "SMALL", False, 1)
     assert unpack(member) == 1
     assert describe(unpack(with_class("namedtuple", ["not_loaded", "Point"], ["x"], [1]))) == describe((1,))
     assert "not_loaded" not in sys.modules
@@ -143,14 +144,22 @@ def test_a_reader_without_the_class_gets_the_plain_value_and_imports_nothing(tmp
     assert unpack(member) is size.SMALL
 
 
+def test_a_value_of_an_unknown_class_can_be_passed_on_unchanged():
+    data = with_class("enum", ["not_loaded", "Speed"], "SLOW", True, "slow")
+    with keep_unknown_classes() as unknown:
+        assert pack(unpack(data)) == data
+    assert (len(unknown), unpack(data)) == (1, "slow")
+    assert all(values.may_name_classes(pack([value])) for value in (Speed.EXPRESS, Point(1, 2)))
+
+
 def test_a_class_that_has_changed_is_not_used():
     assert describe(unpack(with_class("namedtuple", [__name__, "Point"], ["y", "x"], [1, 2]))) == describe((1, 2))
-    assert describe(unpack(with_class("enum", [__name__, "Speed"], "SLOW", "slow"))) == describe("slow")
-    assert unpack(with_class("enum", [__name__, "Access"], None, 64)) == 64
+    assert describe(unpack(with_class("enum", [__name__, "Speed"], "SLOW", True, "slow"))) == describe("slow")
+    assert unpack(with_class("enum", [__name__, "Access"], None, False, 64)) == 64
 
 
 def test_data_cannot_name_a_class_of_another_kind():
-    assert describe(unpack(with_class("enum", ["pathlib", "PurePath"], "a", "a"))) == describe("a")
+    assert describe(unpack(with_class("enum", ["pathlib", "PurePath"], "a", True, "a"))) == describe("a")
     assert describe(unpack(with_class("namedtuple", ["time", "struct_time"], [], []))) == describe(())
 
 
