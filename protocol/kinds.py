@@ -6,6 +6,7 @@ the tests' invalid requests are derived from the same objects.
 """
 
 import re
+import sys
 from functools import lru_cache
 from operator import call
 from typing import Any
@@ -58,6 +59,10 @@ class Kind:
         """Convert a user's value to its wire format. Raises InvalidArgument if it is invalid."""
         if self.fits(user_value):
             return user_value
+        # A task may pass on an argument that is a NumPy number.
+        is_numpy_scalar = isinstance(user_value, getattr(sys.modules.get("numpy"), "generic", ()))
+        if is_numpy_scalar and user_value.dtype.kind in "biufU" and self.fits(item := user_value.item()):
+            return item
         raise self.wrong(user_value, name)
 
 

@@ -1,0 +1,55 @@
+"""The arguments and results of an executor's calls arrive as themselves, also if they are not pickled."""
+
+from collections import Counter, defaultdict, namedtuple
+from datetime import datetime
+from decimal import Decimal
+from zoneinfo import ZoneInfo
+
+import numpy
+import pytest
+
+import penstock
+
+Point = namedtuple("Point", "x y")
+VALUES = [
+    Point(1, 2), Counter("aab"), defaultdict(list), Decimal("2.50"), numpy.float32(0.5), bytearray(b"a"),
+    datetime(2030, 1, 1, tzinfo=ZoneInfo("Europe/Berlin")),
+]  # fmt: skip
+
+
+def echo(value):
+    return repr(value), value
+
+
+@pytest.mark.parametrize("chunksize", [1, 4])
+@pytest.mark.parametrize("pickled", [False, True])
+def test_a_shared_executor_keeps_the_classes(broker, pickled, chunksize):
+    client = broker.connect()
+    client.create_queue("q")
+    with penstock.Executor(client, queue="q", pickled=pickled) as executor:
+        results = executor.map(echo, VALUES, chunksize=chunksize, timeout=60)
+        broker.run_tasks("q", allow=["*"])
+        assert repr([*results]) == repr([*map(echo, VALUES)])
+
+
+SHIPPING = """
+import enum
+
+class Speed(enum.StrEnum):
+    EXPRESS = "express"
+
+def charge(speed):
+    return 9 if speed is Speed.EXPRESS else 3
+"""
+BUYER = """
+import penstock, shipping
+with penstock.connect() as client, penstock.Executor(client, queue=QUEUE, bundle=False) as executor:
+    print(executor.submit(shipping.charge, shipping.Speed.EXPRESS).result(60))
+"""
+
+
+@pytest.mark.slow
+def test_the_first_call_of_a_worker_gets_the_classes_of_its_functions_module(desk):
+    desk.write("shipping.py", SHIPPING)
+    desk.pool("--allow=shipping")
+    assert desk.python(BUYER).stdout == "9\n"
