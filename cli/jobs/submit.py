@@ -316,7 +316,7 @@ def check_arguments(task: Task[..., Any], value: Any) -> None:
     """Raise InvalidArgument unless a pool would accept this parsed JSON as the arguments of the task."""
     if not isinstance(value, dict):
         raise InvalidArgument(f"the arguments of the task {task.name} are {value!r}", "give a JSON object")
-    task._prepare((), value)
+    task._check_text(value)
 
 
 def task_of(options: Options, queue: str, module: str | None, name: str | None) -> Task[..., Any] | None:
@@ -402,8 +402,7 @@ def _read_row_arguments(
         if task is not None and task._signature is not None:
             try:
                 arguments = task._signature.from_table(arguments)
-                # Convert the arguments to plain values for sending. The result is None if they need no conversion.
-                arguments = task._convert_arguments(arguments, {}) or arguments
+                arguments = dict(task._convert_arguments(arguments).body)
             except InvalidArgument as error:
                 raise InvalidArgument(f"line {row.line}: {error.message}", error.hint) from error
         yield arguments

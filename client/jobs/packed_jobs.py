@@ -8,11 +8,9 @@ from typing import IO, Any, Final, Self
 from ...common.errors import InvalidArgument, shown
 from ...protocol import values
 from ...protocol.large_values import LARGE_BYTES, Buffer
-from ...protocol.values import lost_zones
 from ..large.stubs import split_body
 from ..messages.in_order import PART_MAX, split_bodies
 from ..types.checks import check_iterable, is_frame
-from .array_order import warn_of_fortran_order
 from .functions import function_job
 from .inputs import Handle, Inputs, contains, with_references
 from .spec import CallHeaders, JobSpec
@@ -152,7 +150,7 @@ def pack_rows(spec: JobSpec, rows: Iterable[Any], task: Any = None) -> tuple[Job
     headers and inputs (the other jobs whose results it takes as arguments). Raises InvalidArgument.
     """
     packer = _RowPacker(spec, task)
-    if task is None and type(rows) is list and not spec.uses_mpi:
+    if task is None and type(rows) is list:
         # Take the fast path as far as possible. It returns the rows that it could not pack.
         rows = packer.pack_simple_rows(rows)
     packed = packer.packed
@@ -176,25 +174,20 @@ class _RowPacker:
 
     def pack_simple_rows(self, rows: list[Any]) -> list[Any]:
         """Add rows to `packed` until the quick packer fails, and return the remaining rows."""
-        zone_count = lost_zones.count
         with suppress(Exception):  # `pack_bodies` goes on with the row that has failed.
             self.packed.extend(map(values.small_packer(), rows))
-        self._spec.warn_of_zones(zone_count)
         return rows[len(self.packed) :]
 
     def pack_bodies(self, rows: Iterable[Any]) -> Iterator[bytes]:
         """Yield the body of each row, which the caller must add to `packed` before it asks for the next."""
-        spec = self._spec
         task = self._task
         pack = values.small_packer()
-        uses_mpi = spec.uses_mpi
         # These words are for the error if `rows` is not iterable.
         name, row_kind = ("arguments", "dictionaries") if task else ("many_args", "values")
 
         check_arguments = None  # the task's function for checking arguments, if they need no conversion
         for row in check_iterable(rows, name, f"{row_kind}, one for each job"):
             body = None
-            zone_count = lost_zones.count  # The generator may have packed other values.
 
             # Try the quick packer first. `body` stays None if the row needs the full treatment. With a task, the
             # quick packer is used only once `check_arguments` is known, which is never the case for the first row.
@@ -209,15 +202,7 @@ class _RowPacker:
                     check_arguments = getattr(task, "_plain_check", None)
             except Exception:  # `_pack_fully` handles parents and large arrays, and raises for a wrong row.
                 pass
-            body = body or self._pack_fully(row)
-
-            # Warn if a time has lost its named time zone, or if an array for MPI is in Fortran order.
-            if lost_zones.count != zone_count:
-                spec.warn_of_zones(zone_count)
-            # This is a cheap test for whether the body may contain the extension code of an array.
-            if uses_mpi and values.ARRAY in body:
-                self._warn_of_fortran_order(row)
-            yield body
+            yield body or self._pack_fully(row)
 
     def _pack_fully(self, row: Any) -> bytes:
         """Pack a row that may refer to other jobs or need the task's conversions. Raises InvalidArgument.
@@ -242,11 +227,6 @@ class _RowPacker:
                 raise
             raise InvalidArgument(f"job {len(self.packed)}: {error.message}", error.hint) from error
 
-    def _warn_of_fortran_order(self, row: Any) -> None:
-        spec = self._spec
-        subject = str(spec) if spec.source else spec.task or spec.queue
-        warn_of_fortran_order(subject, [row])
-
 
 def pack_task_calls(spec: JobSpec, iterables: Sequence[Iterable[Any]]) -> tuple[JobSpec, list[bytes]]:
     """Pack the calls of `Client.map` for the task of `spec`. Raises InvalidArgument.
@@ -256,16 +236,12 @@ def pack_task_calls(spec: JobSpec, iterables: Sequence[Iterable[Any]]) -> tuple[
     """
     calls = zip(*iterables, strict=False)
     if all(type(column) in (list, tuple, range) for column in iterables):
-        # These calls are checked faster together. Afterwards, warn if packing has dropped a time zone.
+        # These calls are checked faster together.
         spec, rows = spec.for_calls([(args, {}) for args in calls])
-        zone_count = lost_zones.count
-        bodies = [*map(values.pack, rows)]
-        spec.warn_of_zones(zone_count)
-        return spec, bodies
+        return spec, [*map(values.pack, rows)]
 
     # Other iterables may refill the same objects, so pack each call before reading the next.
     task = spec.source
-    uses_mpi = "ranks" in spec.features
     headers = CallHeaders()
 
     def pack_call(number: int, args: Sequence[Any], has_inputs: bool) -> bytes:
@@ -275,9 +251,7 @@ def pack_task_calls(spec: JobSpec, iterables: Sequence[Iterable[Any]]) -> tuple[
         except InvalidArgument as error:
             raise InvalidArgument(f"job {number}: {error.message}", error.hint) from error
         headers.add(call_headers)
-        if uses_mpi:
-            warn_of_fortran_order(str(spec), [row])
-        return spec.pack_arguments(row)
+        return values.pack(row)
 
     bodies, inputs = _pack_calls(calls, pack_call)
     spec = spec.with_call_headers(headers)
@@ -294,18 +268,10 @@ def pack_function_calls(
     """
     # Unless the caller has asked for retries, an exception is the call's final outcome.
     is_final = "max_failures" not in options
-    checks_array_order = bool(options.get("ranks")) and not pickled
 
     def pack_call(number: int, args: Sequence[Any], has_inputs: bool) -> bytes:
         _, call = function_job(function, args, {}, pickled, is_final)
-        if checks_array_order:
-            warn_of_fortran_order(call["function"], [args])
-        # Warn if packing drops the name of a time zone.
-        zone_count = lost_zones.count
-        body = values.pack(call)
-        if lost_zones.count != zone_count and not pickled:
-            lost_zones.warn_since(zone_count, f"an argument of {call['function']}")
-        return body
+        return values.pack(call)
 
     return _pack_calls(zip(*iterables, strict=False), pack_call)
 

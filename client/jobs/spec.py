@@ -29,12 +29,10 @@ from ...protocol.headers import (
 from ...protocol.job_needs import NEED_OPTIONS, pack_needs
 from ...protocol.markers import is_task
 from ...protocol.message_options import PROPERTIES
-from ...protocol.values import lost_zones
 from ..types.checks import check_list, is_frame
 from ..types.guesses import list_options, refuse_option
 from ..types.headers import Header, build_header, copy_nested, with_parent_ids
 from ..types.message_options import SINGULAR_OPTIONS, JobOptions, pack_batch, parents_of
-from .array_order import warn_of_fortran_order
 from .context import hooks, run_hooks
 from .inputs import Handle, Inputs, Source, contains, with_references
 from .support import ARRAY, CALL, GAPS, JOB, OUTBOX, SCHEDULE, check_support
@@ -214,8 +212,6 @@ class JobSpec(NamedTuple):
             if len(calls) > 1:
                 headers.add(call_headers)
 
-        if "ranks" in self.features:
-            warn_of_fortran_order(str(self), bodies)
         # The headers of a single call need no collecting, so they are used directly.
         spec = self.with_headers(call_headers) if len(calls) == 1 else self.with_call_headers(headers)
         return (spec.with_inputs(inputs) if has_inputs else spec), bodies
@@ -238,8 +234,6 @@ class JobSpec(NamedTuple):
         if check and {*map(type, rows)} == {dict} and not contains(rows, Handle):
             with suppress(InvalidArgument):  # The slower way below names the job that is wrong.
                 deque(map(check, rows[1:]), maxlen=0)  # This checks each row without a loop in Python.
-                if "ranks" in self.features:
-                    warn_of_fortran_order(str(self), rows)
                 # `for_calls` checks the first row. The first item of its result is the spec for all rows.
                 return self.for_calls([((), rows[0])], is_written=False)[0], [*rows]
         # The slow way checks each row as a call. Only a data frame has a `signature`, and is then treated as a table.
@@ -278,18 +272,6 @@ class JobSpec(NamedTuple):
         if (needs := pack_needs(options)) is not None:
             header[NEEDS] = needs
         return header
-
-    def pack_arguments(self, arguments: Any) -> bytes:
-        """Serialize the arguments of one job, and warn if a time loses its zone. Raises InvalidArgument."""
-        zone_count = lost_zones.count
-        body = values.pack(arguments)
-        if lost_zones.count != zone_count:
-            self.warn_of_zones(zone_count)
-        return body
-
-    def warn_of_zones(self, zone_count: int) -> None:
-        """Warn once if the arguments that were packed since `lost_zones.count` was `zone_count` have lost a zone."""
-        lost_zones.warn_since(zone_count, f"an argument of {self}")
 
     def pack(self, body: bytes, is_checked: bool = True) -> PackedJob:
         """Validate the options, and return a single job. With `is_checked`, a topic will refuse the job."""
@@ -407,14 +389,7 @@ def job_for(destination: str, queue: Any, args: Any, task: Any, options: Mapping
         spec = spec.with_inputs([inputs])
     if spec.inputs and destination == SCHEDULE:
         raise InvalidArgument("the arguments of a schedule cannot have jobs", "pass their results instead")
-    if spec.source is None and "ranks" in options and spec.uses_mpi:
-        warn_of_fortran_order(spec.task or spec.queue, [args])
-
-    zone_count = lost_zones.count  # This repeats `pack_arguments`, to save a call for each job.
-    body = values.pack(args)
-    if lost_zones.count != zone_count:
-        spec.warn_of_zones(zone_count)
-    return spec, body
+    return spec, values.pack(args)
 
 
 def properties_of(options: Mapping[str, Any], count: int) -> dict[str, Any]:

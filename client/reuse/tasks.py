@@ -7,13 +7,14 @@ job is never reused.
 
 import os
 from collections.abc import Callable, Sequence
+from itertools import repeat
 from typing import Any, Final
 
 from ...capture.fingerprint import ArgumentDigest, Fingerprint, Scope, read_loaded_sources
 from ...capture.inputs.checks import Viewpoint
 from ...capture.objects.digests import Doubt
 from ...protocol import values
-from ...protocol.headers import FROM_PARENTS, LABELS, POSITIONAL, RECORDED, REUSE, TYPED
+from ...protocol.headers import DIGITS, FROM, FROM_PARENTS, FROM_TEXT, LABELS, POSITIONAL, RECORDED, REUSE, TYPED
 from ...protocol.reuse import DECLARES_FILES, VERSIONED
 from ..connection.queue_ref import QueueRef
 from ..connection.steps import Steps
@@ -70,7 +71,8 @@ def identify(
             raise Doubt("its jobs have different numbers of ranks")
         fingerprint = fingerprint_of(spec.source)
         fingerprint.function = spec.source.function  # A versioned fingerprint holds only the version.
-        digests = [_digest_call(fingerprint, spec, body) for body in bodies]
+        all_digits = spec.digits or repeat(spec.headers.get(DIGITS, ""))
+        digests = [_digest_call(fingerprint, spec, *job) for job in zip(bodies, all_digits, strict=False)]
     except Doubt as doubt:
         stored.warn(name, doubt)
         return spec, [], str(doubt)
@@ -154,10 +156,10 @@ def _find_or_submit(
         yield from stored.add(producer, part_of(batch, missing), [calls[index] for index in missing], reuse)
 
 
-def _digest_call(fingerprint: Fingerprint, spec: JobSpec, body: bytes) -> ArgumentDigest:
+def _digest_call(fingerprint: Fingerprint, spec: JobSpec, body: bytes, digits: str) -> ArgumentDigest:
     """Return the digest of a call. It includes the number of positional arguments if a wrapper may depend on it."""
     arguments = values.unpack(body)
-    form = _conversion_key(spec, body)
+    form = _conversion_key(spec, body) + _reading_key(spec, arguments, digits)
     parameters = spec.source._parameters
     if parameters is not None and parameters.sees_form:
         count = len(parameters.split(arguments, spec.headers.get(POSITIONAL))[0])
@@ -169,3 +171,17 @@ def _conversion_key(spec: JobSpec, body: bytes) -> tuple[Any, ...]:
     """Return what distinguishes calls with equal plain arguments. Only the body shows a model's unset fields."""
     is_typed = TYPED in spec.headers
     return (True, body) if is_typed and values.has_marked_keys(body) else (is_typed,)
+
+
+def _reading_key(spec: JobSpec, arguments: dict[str, Any], digits: str) -> tuple[str, ...]:
+    """Return what distinguishes a call whose pool converts text or lists from one that gets them as they are.
+
+    It is empty for a call that 0.10.0 has read in the same way, so that its stored result is still found.
+    """
+    signature = spec.source._signature
+    if signature is None or TYPED in spec.headers:
+        return ()
+    is_text = spec.headers.get(FROM) == FROM_TEXT
+    if is_text and digits and signature.conversions.has_decimals:
+        return FROM_TEXT, digits
+    return (FROM_TEXT,) if signature.conversions.is_read_differently(arguments, is_text) else ()

@@ -1,5 +1,6 @@
 """Reads annotations, in the spellings of `typing`, `typing_extensions` and the built-ins."""
 
+import dataclasses
 import inspect
 import sys
 import types
@@ -9,7 +10,8 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any, Final
 
-_WRAPPERS: Final = (typing.Annotated, typing.Final, typing.Required, typing.NotRequired)
+WRAPPERS_MAX: Final = 100  # An alias may stand for itself.
+_WRAPPERS: Final = (typing.Annotated, typing.Final, typing.Required, typing.NotRequired, typing.ReadOnly)
 
 
 def hints_of(owner: Any, include_extras: bool = False) -> dict[str, Any]:
@@ -36,79 +38,89 @@ def _evaluate(holder: Any, namespace: dict[str, Any], include_extras: bool) -> d
     return typing.get_type_hints(holder, namespace, {}, include_extras)
 
 
-def unwrap(annotation: Any) -> Any:
-    """Return the type directly behind `Annotated`, `NewType` or an alias. Return any other annotation as it is."""
-    if typing.get_origin(annotation) in _WRAPPERS:
-        return typing.get_args(annotation)[0]
-    if isinstance(annotation, typing.NewType):
-        return annotation.__supertype__
-    return annotation.__value__ if _is_alias(annotation) else annotation
+def resolve(annotation: Any) -> tuple[Any, bool]:
+    """Return the type behind `Annotated`, `NewType` and aliases, and whether releases before 0.10.0 have ignored it."""
+    is_newer_form = False
+    for _ in range(WRAPPERS_MAX):
+        origin = typing.get_origin(annotation)
+        if origin in _WRAPPERS:
+            is_newer_form |= origin is typing.ReadOnly
+            annotation = typing.get_args(annotation)[0]
+        elif isinstance(annotation, typing.NewType):
+            annotation = annotation.__supertype__
+        elif type(alias := origin or annotation).__name__ == "TypeAliasType":
+            variables = dict(zip(alias.__type_params__, typing.get_args(annotation), strict=False))
+            annotation = _fill_in(_evaluate_alias(alias), variables)
+            is_newer_form |= annotation != alias.__value__
+        else:
+            cls = origin or annotation
+            is_newer_form |= is_typed_dict(cls) and not typing.is_typeddict(cls)
+            return types.NoneType if annotation is None else annotation, is_newer_form
+    return Any, False
 
 
-def expand(annotation: Any) -> Any:
-    """Return the type behind `ReadOnly[...]` or an alias with arguments. Return any other annotation as it is."""
-    origin = typing.get_origin(annotation)
-    if _is_alias(origin):
-        variables = dict(zip(origin.__type_params__, typing.get_args(annotation), strict=False))
-        return fill_in(resolve_alias(origin) or origin.__value__, variables)
-    if origin is typing.ReadOnly:
-        return typing.get_args(annotation)[0]
-    return annotation
-
-
-def resolve_alias(annotation: Any) -> Any:
-    """Return the type behind an alias whose value has names in quotes. Return None for any other annotation."""
-    if not _is_alias(annotation):
-        return None
+def _evaluate_alias(alias: Any) -> Any:
     # `typing` resolves quoted names only in annotations, so wrap the alias's value in a stand-in object.
-    holder = types.SimpleNamespace(__annotations__={"value": annotation.__value__})
-    namespace = vars(sys.modules.get(annotation.__module__, types)) | {annotation.__name__: annotation}
+    holder = types.SimpleNamespace(__annotations__={"value": alias.__value__})
+    namespace = vars(sys.modules.get(alias.__module__, types)) | {alias.__name__: alias}
     with suppress(Exception):
-        resolved = _evaluate(holder, namespace, include_extras=True)["value"]
-        return None if resolved is annotation or resolved == annotation.__value__ else resolved
-    return None
+        return _evaluate(holder, namespace, include_extras=True)["value"]
+    return alias.__value__
 
 
-def _is_alias(annotation: Any) -> bool:
-    return type(annotation).__name__ == "TypeAliasType"
+def list_fields(annotation: Any) -> dict[str, Any]:
+    """Return the resolvable annotations of the fields of a dataclass, model, TypedDict or named tuple."""
+    cls = typing.get_origin(annotation) or annotation
+    if isinstance(cls, type) and hasattr(cls, "__pydantic_fields__") and not dataclasses.is_dataclass(cls):
+        return {name: field.annotation for name, field in cls.__pydantic_fields__.items()}
+    if not (dataclasses.is_dataclass(cls) or is_typed_dict(cls) or is_named_tuple(cls)):
+        return {}
+
+    # Find the types for the class's variables, including those of its bases, as in `class Paid(Envelope[Payment])`.
+    variables = {typing.Self: annotation}
+    for generic in annotation, *(base for owner in cls.__mro__ for base in vars(owner).get("__orig_bases__", ())):
+        parameters = getattr(typing.get_origin(generic), "__parameters__", ())
+        for parameter, argument in zip(parameters, typing.get_args(generic), strict=False):
+            variables.setdefault(parameter, _fill_in(argument, variables))
+
+    hints = hints_of(cls)
+    names = [field.name for field in dataclasses.fields(cls)] if dataclasses.is_dataclass(cls) else hints
+    return {name: _fill_in(hints[name], variables) for name in names if name in hints}
 
 
-def find_variables(annotation: Any) -> dict[Any, Any]:
-    """Return the types that an annotation gives to the type variables of its class."""
-    parameters = getattr(typing.get_origin(annotation), "__parameters__", ())
-    return dict(zip(parameters, typing.get_args(annotation), strict=False))
-
-
-def find_inherited_variables(annotation: Any) -> dict[Any, Any]:
-    """Like `find_variables`, but include the variables of base classes, as in `class Paid(Envelope[Payment])`."""
-    variables = find_variables(annotation)
-    for cls in (typing.get_origin(annotation) or annotation).__mro__:
-        for base in vars(cls).get("__orig_bases__", ()):
-            inherited = {variable: fill_in(hint, variables) for variable, hint in find_variables(base).items()}
-            variables = inherited | variables
-    return variables
-
-
-def fill_in(hint: Any, variables: Mapping[Any, Any]) -> Any:
-    """Replace the type variables of a generic class in the annotation of one of its fields."""
-    if isinstance(hint, typing.TypeVar):
+def _fill_in(hint: Any, variables: Mapping[Any, Any]) -> Any:
+    """Replace the type variables and `Self` in an annotation."""
+    if isinstance(hint, typing.TypeVar) or hint is typing.Self:
         return variables.get(hint, Any)
-    parameters = getattr(hint, "__parameters__", ()) if typing.get_origin(hint) is not None else ()
-    if not (variables and parameters):
-        return hint
-    return hint[tuple(variables.get(parameter, Any) for parameter in parameters)]
-
-
-def replace_self(hint: Any, owner: Any) -> Any:
-    """Return `hint`, the annotation of a field, with each `Self` in it replaced by the class `owner`."""
-    if hint is typing.Self:
-        return owner
     arguments = typing.get_args(hint)
-    replaced = tuple(replace_self(argument, owner) for argument in arguments)
+    replaced = tuple(_fill_in(argument, variables) for argument in arguments)
     if all(new is old for new, old in zip(replaced, arguments, strict=True)):
         return hint
     origin: Any = typing.get_origin(hint)
-    return origin[replaced if len(replaced) > 1 else replaced[0]]
+    with suppress(TypeError):  # For example, the class has a `ParamSpec`.
+        return origin[replaced if len(replaced) > 1 else replaced[0]]
+    return Any
+
+
+def only_stores_fields(cls: Any) -> bool:
+    """Return whether calling a dataclass runs none of the user's code, and merely stores all its fields."""
+    code = getattr(cls.__init__, "__code__", None)
+    if code is None or not code.co_filename.startswith("<string"):  # `dataclass` compiles it from a string.
+        return False
+
+    # `__init__` must be the one that `dataclass` has generated, with exactly the fields as parameters after `self`.
+    names = {field.name for field in dataclasses.fields(cls)}
+    parameters = code.co_varnames[1 : code.co_argcount + code.co_kwonlyargcount]
+    is_generated = code.co_qualname.startswith("__create_fn__") and set(parameters) == names
+
+    # Assigning a field must not run a custom `__setattr__` or a descriptor. The descriptors of slots are harmless.
+    sets_plainly = cls.__setattr__ is object.__setattr__ or cls.__dataclass_params__.frozen
+    attribute_types = {type(vars(base).get(name)) for base in cls.__mro__ for name in names}
+    has_setter = any(hasattr(kind, "__set__") for kind in attribute_types - {types.MemberDescriptorType})
+
+    # Neither `__post_init__`, `__new__` nor a metaclass may take part in the call.
+    has_hook = hasattr(cls, "__post_init__") or cls.__new__ is not object.__new__
+    return is_generated and sets_plainly and not has_setter and not has_hook and type(cls).__call__ is type.__call__
 
 
 def find_required_keys(typed_dict: Any) -> frozenset[str]:

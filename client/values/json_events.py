@@ -17,8 +17,18 @@ from typing import Any, Final
 from ...common.errors import InvalidArgument
 from ...common.warnings import warn_once
 from ...common.zones import find_zone_name, warn_of_lost_zone
-from .converters.analysis import analyse
-from .plain_values import AS_STRINGS, EVENT, cache_by_class, difference, fields_of, is_model, list_field_names, to_plain
+from .converter import find_converter
+from .plain_values import (
+    AS_STRINGS,
+    EVENT,
+    EVERYTHING,
+    cache_by_class,
+    difference,
+    fields_of,
+    is_model,
+    list_field_names,
+    to_plain,
+)
 
 JSON_SCALARS: Final = frozenset({type(None), bool, int, float, str})
 JSON_TYPES: Final = JSON_SCALARS | {list, dict}
@@ -47,7 +57,7 @@ def to_json(value: Any) -> Any:
     """
     cls = type(value)
     plain = _find_conversion(cls)(value, cls)
-    if not _is_record(cls) or analyse(cls).arrives_unchanged(value):
+    if not _is_record(cls) or find_converter(cls).arrives_unchanged(value):
         return plain
     if cls.__qualname__ not in _warned and (change := _find_change(value, plain)):
         _warned.add(cls.__qualname__)
@@ -64,7 +74,7 @@ def from_json(plain: Any, annotation: Any) -> Any:
         hint = f"write json({type(annotation).__name__})"
         raise InvalidArgument("json() has got an event instead of its class", hint)
     try:
-        return analyse(annotation).rebuild(plain, "the message", EVENT)
+        return find_converter(annotation).rebuild(plain, "the message", EVENT)
     except InvalidArgument as error:
         raise ValueError(str(error)) from None
 
@@ -189,10 +199,10 @@ def _find_change(value: Any, plain: Any) -> str:
     cls = type(value)
     parsed = json.loads(json.dumps(plain, allow_nan=False))
     try:
-        arrived = analyse(cls).rebuild(parsed, cls.__name__, EVENT)
+        arrived = find_converter(cls).rebuild(parsed, cls.__name__, EVENT)
     except Exception as error:  # A validator or `__post_init__` may raise anything.
         return str(error)
-    return difference(value, arrived, cls.__name__, partial(_is_json_form, cls))
+    return difference(value, arrived, cls.__name__, partial(_is_json_form, cls), EVERYTHING)
 
 
 def _is_json_form(event: type, sent: Any, arrived: Any) -> bool:

@@ -1,13 +1,16 @@
-"""Turns dataclasses, pydantic models, enums, UUIDs, decimals and paths into plain values that msgpack can send.
+"""Turns dataclasses, pydantic models, enums, UUIDs, decimals and paths into plain values.
 
-`converters/` does the opposite, guided by annotations. Plain values do not say what they were, so `difference` is
+`translation.py` does the opposite, guided by annotations. Plain values do not say what they were, so `difference` is
 used to refuse a value that would arrive as something else. This module never imports pydantic.
 """
 
+import copy
 import dataclasses
 import sys
-from collections.abc import Callable, Container
-from datetime import datetime, timedelta
+from collections import Counter, OrderedDict, defaultdict, deque
+from collections.abc import Callable, Container, Iterable
+from contextlib import suppress
+from datetime import datetime, time
 from decimal import Decimal
 from enum import Enum
 from functools import lru_cache, partial
@@ -17,42 +20,44 @@ from uuid import UUID
 
 from ...common.errors import InvalidArgument
 from ...protocol import values
+from .annotations import is_named_tuple, is_time_of_pandas
 
 AS_STRINGS: Final = (UUID, Decimal, PurePath)
 SCALARS: Final = frozenset({type(None), bool, int, float, str, bytes})
+COLLECTIONS: Final = (list, tuple, set, frozenset)
+BUILT_INS: Final = SCALARS | {dict, *COLLECTIONS}
+NEWER_FORMS: Final = "+"  # Among the `classes` of a reading, this asks to convert what `is_newer_form`.
+_SEQUENCES: Final = (list, tuple, deque)
 
 Fields = Literal["all", "needed", "set"]
-
-NEWER_FORMS: Final = "+"  # Among the `classes` of a reading, this asks for the conversions of `NewerForm`.
-UNRESTORABLE: Final = "?"  # This precedes the name of a lost class that cannot be restored.
-PLAIN_FORM: Final = "="  # This precedes the name of a lost class if a value is plain although it is annotated with it.
 
 
 class Reading(NamedTuple):
     """How a plain value is read.
 
-    `is_json` is true for a value that somebody has written, and false for the result of `to_plain`. `classes` has the
-    names of the named tuples, and of `Counter` and `OrderedDict`, that the sender has passed. A job's body may have
-    any value where a time is annotated, unless `checks_times` is set to tell the members of a union apart.
+    `is_json` is false for the result of `to_plain`, and true for any other value. `is_written` is true if that value
+    really comes from JSON or a table, and not from a Python caller. `classes` has the names of the named tuples, and
+    of `Counter` and `OrderedDict`, that the sender has passed.
     """
 
     is_json: bool
+    is_written: bool = False
     is_event: bool = False
+    converts_arrays: bool = False
     classes: Container[str] = ()
-    checks_times: bool = False
+    has_digits: bool = False  # Whether the value has a `WrittenFloat`.
 
 
-class _AllClasses:
-    def __contains__(self, name: object) -> bool:
+class _Everything:
+    def __contains__(self, item: object) -> bool:
         return True
 
 
+EVERYTHING: Final = _Everything()
 PACKED: Final = Reading(is_json=False)
 JSON: Final = Reading(is_json=True)
-EVENT: Final = Reading(is_json=True, is_event=True)
-# The marks of results cannot list the classes.
-MARKED_RESULT: Final = Reading(is_json=False, classes=_AllClasses())
-SOFTLY_MARKED_RESULT: Final = Reading(is_json=False, classes=_AllClasses())
+TEXT: Final = Reading(is_json=True, is_written=True, converts_arrays=True)
+EVENT: Final = TEXT._replace(is_event=True)
 
 
 def cache_by_class[T](function: Callable[[Any], T]) -> Callable[[Any], T]:
@@ -67,57 +72,91 @@ def is_model(cls: type) -> bool:
 
 
 @cache_by_class
-def is_converted(cls: type) -> bool:
+def is_converted(cls: Any) -> bool:
     """Return whether objects of this class are converted to plain values before they are sent."""
-    return issubclass(cls, (*AS_STRINGS, Enum)) or dataclasses.is_dataclass(cls) or is_model(cls)
+    return isinstance(cls, type) and (issubclass(cls, (*AS_STRINGS, Enum)) or is_record(cls))
 
 
-def can_travel(value: Any) -> bool:
-    """Return whether a value can be serialized for a job without converting it first."""
+@cache_by_class
+def is_record(cls: type) -> bool:
+    return dataclasses.is_dataclass(cls) or is_model(cls)
+
+
+def can_travel(value: Any, pack: Callable[[Any], object] = values.pack) -> bool:
+    """Return whether `pack` can serialize a value without converting it first."""
     try:
-        values.pack(value)
+        pack(value)
     except InvalidArgument:
         return False
     return True
 
 
-def to_plain(value: Any, fields: Fields = "all") -> Any:
-    """Convert dataclasses, models, enums and similar objects in `value` to types that msgpack can serialize.
+def to_plain(value: Any, fields: Fields = "all", keeps_classes: bool = False) -> Any:
+    """Convert dataclasses, models, enums and similar objects in `value` to plain values.
 
     `fields` selects the fields of pydantic models: "all" of them, only those that were "set" explicitly, or the
     "needed" ones, which omits the unset fields whose defaults the receiver can supply. The name of each unset field
-    that remains is a `MarkedKey`, so that the receiver knows that it was unset.
+    that remains is a `MarkedKey`, so that the receiver knows that it was unset. With `keeps_classes`, only dataclasses
+    and models are converted, because `pack` carries the other classes.
     """
     cls = type(value)
     if cls in SCALARS:
         return value
+    convert = partial(to_plain, fields=fields, keeps_classes=keeps_classes)
     if isinstance(value, Enum):
-        return to_plain(value.value)
+        return value if keeps_classes and can_travel(value) else to_plain(value.value)
     if isinstance(value, AS_STRINGS):
-        return str(value)
+        return value if keeps_classes and can_travel(value) else str(value)
+    if is_time_of_pandas(cls) and not keeps_classes and can_travel(value, values.pack_plain):
+        return value.to_pydatetime() if isinstance(value, datetime) else value.to_pytimedelta()
 
     if is_model(cls):
-        dumped = _dump_model(value, fields)
         # Convert what pydantic has left in the dump, such as enums and its own URL type.
-        converted = _with_json_leaves(to_plain(dumped))
+        plain = _with_json_leaves(convert(_dump_model(value, fields)), keeps_classes)
         # Mark the unset fields of this model and of nested models.
-        return merge_parts(converted, value, partial(_mark_unset, fields == "needed"))
+        plain = merge_parts(plain, value, partial(_mark_unset, fields == "needed"))
+        return merge_parts(plain, value, _keep_container) if keeps_classes else plain
     if dataclasses.is_dataclass(cls):
-        return {name: to_plain(item, fields) for name, item in fields_of(value).items()}
+        return {name: convert(item) for name, item in fields_of(value).items()}
     if isinstance(value, dict):
-        return {to_plain(key): to_plain(item, fields) for key, item in value.items()}
-    if not isinstance(value, list | tuple | set | frozenset):
+        pairs = [(to_plain(key, keeps_classes=keeps_classes), convert(item)) for key, item in value.items()]
+        return refill(value if keeps_classes else {}, pairs)
+    if not isinstance(value, (*COLLECTIONS, deque) if keeps_classes else COLLECTIONS):
         return value
 
-    items = [to_plain(item, fields) for item in value]
-    # A set stays a set only if all its items are scalars. Otherwise it becomes a list, since they may be unhashable.
-    if isinstance(value, set | frozenset) and SCALARS.issuperset(map(type, items)):
-        return set(items) if isinstance(value, set) else frozenset(items)
+    items = [*map(convert, value)]
+    # A set of dataclasses becomes a list, since dictionaries cannot be hashed.
+    with suppress(TypeError):
+        if keeps_classes or (isinstance(value, set | frozenset) and SCALARS.issuperset(map(type, items))):
+            return refill(value, items)
     return tuple(items) if isinstance(value, tuple) else items
 
 
+def refill(container: Any, items: Iterable[Any]) -> Any:
+    """Return a container of the same standard class or named tuple with other items. A dictionary takes pairs."""
+    if isinstance(container, Counter | OrderedDict | defaultdict):
+        dictionary = copy.copy(container)
+        dictionary.clear()
+        for key, item in items:  # The `update` of a `Counter` would count the pairs.
+            dictionary[key] = item
+        return dictionary
+    if isinstance(container, deque):
+        return deque(items, container.maxlen)
+    if is_named_tuple(type(container)):
+        return tuple.__new__(type(container), items)
+    return next(base for base in (dict, *COLLECTIONS) if isinstance(container, base))(items)
+
+
+def _keep_container(plain: Any, value: Any) -> Any:
+    """Give a part of a model's dump the class of the container that it comes from."""
+    if isinstance(plain, dict) and isinstance(value, dict):
+        return refill(value, plain.items())
+    is_row = type(plain) is tuple and isinstance(value, tuple) and len(plain) == len(value)
+    return refill(value, plain) if is_row else plain
+
+
 def _dump_model(model: Any, fields: Fields) -> Any:
-    options = {"by_alias": not knows_names(type(model)), "exclude_unset": fields == "set", "round_trip": True}
+    options = {"by_alias": not _knows_names(type(model)), "exclude_unset": fields == "set", "round_trip": True}
     try:
         return model.model_dump(**options)
     except TypeError:  # A set of dataclasses would become a set of dictionaries. JSON has a list instead.
@@ -136,7 +175,7 @@ def merge_parts(plain: Any, value: Any, choose: Callable[[Any, Any], Any]) -> An
     if getattr(cls, "__pydantic_root_model__", False):  # Such a model is dumped as its only field, `root`.
         return merge_parts(plain, value.root, choose)
 
-    if isinstance(plain, dict) and (is_model(cls) or dataclasses.is_dataclass(cls)):
+    if isinstance(plain, dict) and is_record(cls):
         # Match the keys with the object's fields.
         fields = fields_of(value)
         plain = {key: merge_parts(item, fields.get(_field_name(cls, key)), choose) for key, item in plain.items()}
@@ -145,12 +184,10 @@ def merge_parts(plain: Any, value: Any, choose: Callable[[Any, Any], Any]) -> An
         # keys. If the two collide, the exact key wins.
         pairs = {to_plain(key): (key, item) for key, item in value.items()}
         pairs = {str(key): pair for key, pair in pairs.items()} | pairs
-        plain = dict(merge_parts(pair, pairs.get(pair[0]), choose) for pair in plain.items())
+        plain = refill(plain, [merge_parts(pair, pairs.get(to_plain(pair[0])), choose) for pair in plain.items()])
     elif isinstance(plain, list | tuple) and isinstance(value, list | tuple) and len(plain) <= len(value):
         # Match the items by position.
-        plain = type(plain)(
-            merge_parts(item, value_item, choose) for item, value_item in zip(plain, value, strict=False)
-        )
+        plain = refill(plain, [merge_parts(*pair, choose) for pair in zip(plain, value, strict=False)])
     elif isinstance(plain, list | set | frozenset) and isinstance(value, set | frozenset):
         # Sets have no order, so match the items by their plain form.
         items = {repr(to_plain(item)): item for item in value}
@@ -182,37 +219,39 @@ def _mark_unset(omits_defaults: bool, plain: Any, value: Any) -> Any:
         # Only the factories list, dict and set are known to give the same default everywhere.
         # Any other factory may give another value in the receiver, even if it gives the same value twice here.
         default = field.default_factory() if field.default_factory in (list, dict, set) else field.default
-        if not omits_defaults or difference(getattr(value, name), default, name):
+        if not omits_defaults or difference(getattr(value, name), default, name, loose=BUILT_INS):
             marked[values.MarkedKey(key)] = item
     return marked
 
 
-def restore_unset(plain: Any, value: Any) -> Any:
-    """Remove the fields that `plain` marks as unset from the set fields of a model.
+def validate_model(cls: Any, plain: Any, by_name: bool) -> Any:
+    """Return the model for a dictionary whose keys are the names of its fields, or else their aliases."""
+    options = {"by_name": True, "by_alias": False} if by_name and _knows_names(cls) else {}
+    model = cls.model_validate(plain, strict=False, **options)
+    merge_parts(plain, model, _restore_unset)
+    return model
 
-    Pass this function to `merge_parts`.
-    """
+
+def _restore_unset(plain: Any, value: Any) -> Any:
+    """Remove the fields that `plain` marks as unset from the set fields of a model."""
     if isinstance(plain, dict) and is_model(cls := type(value)):
-        value.model_fields_set.difference_update(
-            _field_name(cls, key) for key in plain if type(key) is values.MarkedKey
-        )
+        unset_names = [_field_name(cls, key) for key in plain if type(key) is values.MarkedKey]
+        value.model_fields_set.difference_update(unset_names)
     return plain
 
 
-def knows_names(model: Any) -> bool:
+def _knows_names(model: Any) -> bool:
     """Return whether a model can be validated by the names of its fields. The models of SQLModel cannot."""
     return "by_name" in (getattr(model.model_validate, "__kwdefaults__", None) or ())
 
 
-def _with_json_leaves(plain: Any) -> Any:
+def _with_json_leaves(plain: Any, keeps_classes: bool) -> Any:
     """Replace the values of pydantic's own types, such as URLs, by their JSON form."""
     if isinstance(plain, dict):
-        return {key: _with_json_leaves(item) for key, item in plain.items()}
+        return refill(plain, [(key, _with_json_leaves(item, keeps_classes)) for key, item in plain.items()])
     if isinstance(plain, list | tuple):
-        return type(plain)(map(_with_json_leaves, plain))
-    # The times of pandas stay strings, as before 0.9.0, because other bytes would make stored calls run again.
-    is_of_pandas = isinstance(plain, datetime | timedelta) and type(plain) not in (datetime, timedelta)
-    if type(plain) in SCALARS or (can_travel(plain) and not is_of_pandas):
+        return refill(plain, [_with_json_leaves(item, keeps_classes) for item in plain])
+    if type(plain) in SCALARS or can_travel(plain, values.pack if keeps_classes else values.pack_plain):
         return plain
     return sys.modules["pydantic_core"].to_jsonable_python(plain, fallback=repr)
 
@@ -228,55 +267,66 @@ def list_field_names(dataclass: Any) -> tuple[str, ...]:
     return tuple([field.name for field in dataclasses.fields(dataclass)])
 
 
-def difference(sent: Any, arrived: Any, label: str, is_same: Callable[[Any, Any], bool] | None = None) -> str:
+def difference(
+    sent: Any, arrived: Any, label: str, is_same: Callable[[Any, Any], bool] | None = None, loose: Container[type] = ()
+) -> str:
     """Describe the first part of `sent` that differs in `arrived`, or return "" if there is none.
 
-    `label` names the value in the description. A part also counts as equal if `is_same` returns true for it.
+    `label` names the value in the description. A part also counts as equal if `is_same` returns true for it. A part
+    whose class is in `loose` may arrive as an equal value of another class, unless it is an object such as a `Decimal`.
     """
     if sent is arrived or (is_same is not None and is_same(sent, arrived)):
         return ""
 
     cls = type(sent)
-    if isinstance(sent, PurePath) and isinstance(arrived, PurePath | str):
-        return "" if str(sent) == str(arrived) else _describe_type_change(sent, arrived, label)
-    # A converted class must arrive as the same class. But an enum that is also a string or number may arrive plain.
-    has_lost_class = is_converted(cls) and cls is not type(arrived) and not isinstance(sent, str | int | float)
-    if has_lost_class:
+    if cls is not type(arrived) and _must_keep_class(sent, loose):
         return _describe_type_change(sent, arrived, label)
 
     # Split the values into parts to compare. Each part is what was sent, what has arrived, and their label.
-    if is_model(cls) or dataclasses.is_dataclass(cls):
+    if is_record(cls):
         sent_fields = fields_of(sent)
         arrived_fields = fields_of(arrived)
-        has_other_attributes = not is_model(cls) and not getattr(sent, "__dict__", {}).keys() <= sent_fields.keys()
-        if has_other_attributes:
-            from .lost_attributes import warn_of_lost_attributes  # Most dataclasses have only fields.
-
-            warn_of_lost_attributes(sent, arrived)
         parts = [(item, arrived_fields.get(name), f"{label}.{name}") for name, item in sent_fields.items()]
+        if getattr(sent, "__pydantic_private__", None) or getattr(sent, "__dict__", {}).keys() - sent_fields.keys():
+            from .lost_attributes import refuse_lost_attributes  # Most classes have only fields.
+
+            refuse_lost_attributes(sent, arrived, label)
     elif isinstance(sent, dict) and isinstance(arrived, dict) and len(sent) == len(arrived):
-        parts = [(key, arrived_key, f"a key of {label}") for key, arrived_key in zip(sent, arrived, strict=True)]
-        parts += [
-            (sent[key], arrived_item, f"{label}[{key!r}]")
-            for key, arrived_item in zip(sent, arrived.values(), strict=True)
-        ]
-    elif isinstance(sent, list | tuple) and isinstance(arrived, list | tuple) and len(sent) == len(arrived):
-        parts = [(item, arrived[index], f"{label}[{index}]") for index, item in enumerate(sent)]
+        parts = [(*keys, f"a key of {label}") for keys in zip(sent, arrived, strict=True)]
+        parts += [(sent[key], item, f"{label}[{key!r}]") for key, item in zip(sent, arrived.values(), strict=True)]
+    elif isinstance(sent, _SEQUENCES) and isinstance(arrived, _SEQUENCES) and len(sent) == len(arrived):
+        if getattr(sent, "__dict__", None) and is_named_tuple(cls):
+            values.pack(sent)  # This refuses attributes that are not fields.
+        parts = [(*items, f"{label}[{index}]") for index, items in enumerate(zip(sent, arrived, strict=True))]
+    elif isinstance(sent, set | frozenset) and isinstance(arrived, set | frozenset) and sent == arrived:
+        arrived_items = {item: item for item in arrived}
+        parts = [(item, arrived_items[item], f"an item of {label}") for item in sent]
     else:
         return "" if _is_equal(sent, arrived) else _describe_change(sent, arrived, label)
 
-    differences = (difference(*part, is_same) for part in parts)
+    differences = (difference(*part, is_same, loose) for part in parts)
     return next(filter(None, differences), "")
 
 
+def _must_keep_class(value: Any, loose: Container[type]) -> bool:
+    """Return whether a value must arrive with its own class. An object of any other subclass arrives as its base."""
+    cls = type(value)
+    if cls in loose:
+        return is_converted(cls) and not isinstance(value, str | int | float | PurePath)
+    has_factory = isinstance(value, defaultdict) and isinstance(value.default_factory, type | None)
+    is_container = has_factory or is_named_tuple(cls) or isinstance(value, Counter | OrderedDict | deque)
+    return cls in BUILT_INS or is_container or is_converted(cls) or is_time_of_pandas(cls)
+
+
 def _is_equal(sent: Any, arrived: Any) -> bool:
-    """Compare two values that have no parts, including those for which `==` is false although nothing has changed."""
-    if sent == arrived:
+    """Compare two values that have no parts, including those for which `==` misses a change or invents one."""
+    if isinstance(sent, datetime | time) and isinstance(arrived, datetime | time):
+        # A time equals its offset. In the hour that the end of daylight saving time repeats, it equals no other zone.
+        sent_zone, arrived_zone = (getattr(moment.tzinfo, "key", None) for moment in (sent, arrived))
+        return sent.isoformat() == arrived.isoformat() and sent_zone == arrived_zone
+    if isinstance(sent, float | Decimal | PurePath) and str(sent) == str(arrived):  # NaN is not equal to itself.
         return True
-    if isinstance(sent, datetime) and isinstance(arrived, datetime):
-        # In the hour that the end of daylight saving time repeats, a time equals no time in another zone (PEP 495).
-        return sent.isoformat() == arrived.isoformat()
-    return isinstance(sent, float | Decimal) and str(sent) == str(arrived)  # NaN is not equal to itself.
+    return bool(sent == arrived)
 
 
 def _describe_change(sent: Any, arrived: Any, label: str) -> str:

@@ -16,8 +16,8 @@ from typing import Any, Final
 
 from ...common.errors import InvalidArgument
 from ...protocol.values import pack, unpack, unpack_marked
+from .converter import find_converter
 from .plain_values import PACKED, SCALARS, difference, fields_of, is_converted, to_plain
-from .rebuilding import find_converter
 
 log = logging.getLogger("penstock")
 

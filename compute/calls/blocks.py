@@ -9,8 +9,7 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final
 
 from ...common.errors import Interrupted, JobCancelled
-from ...protocol.headers import TASK
-from ...protocol.values import lost_zones
+from ...protocol.headers import FROM, TASK
 from ..process.garbage import garbage
 from ..tasks import forks
 from ..tasks.current_job import Running, running_call
@@ -57,13 +56,10 @@ def run_block(
                 callee, args, kwargs = load(item)
                 value = callee(*args, **kwargs)
 
-            # Serialize any result that is not a number, and warn if a time in it loses its named zone.
+            # Serialize any result that is not a number.
             if type(value) not in NUMBERS:
-                zone_count = lost_zones.count  # This counter grows whenever packing drops a named zone.
-                packed[running.call] = data = encoder.pack_item(value)
+                packed[running.call] = data = encoder.pack_item(value, FROM not in running.headers)
                 value = None
-                if lost_zones.count != zone_count:
-                    encoder.warn_of_zones(zone_count, callee)
                 size += len(data)
         except BaseException as error:
             if _must_propagate(error, running, generation, is_first_call=not values):

@@ -17,6 +17,7 @@ from ...client.large.files import files_of
 from ...client.large.stubs import open_pickle
 from ...client.session.request import Request
 from ...client.types.job_ids import spans_of
+from ...client.values.plain_values import PACKED
 from ...common.errors import InvalidArgument, NotFound, PermissionDenied
 from ...protocol.headers import AFTER, PARENT_QUEUES, client_header
 from ...protocol.job_status import JobStatus
@@ -165,7 +166,9 @@ def fill_task_arguments(
         if contains(value, ParentValue):
             is_rebuilt = signature is not None and signature.conversion_of(name) is not None
             filled[name] = replace_instances(value, ParentValue, partial(parents.value, is_rebuilt=is_rebuilt))
-    return filled if signature is None or not signature.converts else signature.from_plain(filled, is_json=False)
+    if signature is None:
+        return filled
+    return signature.conversions.rebuild(signature.conversions.simplify(filled), PACKED)
 
 
 def _parents_of(value: Any, headers: Headers, may_unpickle: bool, origin: JobOrigin | None = None) -> ParentValues:

@@ -1,73 +1,60 @@
 """Turns the value or the exception of a call into the bytes that its job stores."""
 
 import pickle
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
-from enum import EnumType
 from functools import cache
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from ...client.types.job_errors import ARGUMENTS_MAX, SAVED_ERROR, WithoutInit, arguments_of, keep_pickle
-from ...client.values.annotations import hints_of
-from ...client.values.plain_values import is_converted
+from ...client.values.converter import ANY
+from ...client.values.plain_values import SCALARS, is_converted
 from ...common.errors import InvalidArgument, StorageFull, TooLarge
-from ...common.warnings import warn_once
 from ...protocol.large_values import InPieces, pack_stub
-from ...protocol.values import lost_zones, pack, unpack
+from ...protocol.values import pack, pack_plain, pack_small, pack_small_plain, unpack
+from ..tasks.built_in_values import simplify
 from ..tasks.current_job import Running, running_call
 from ..tasks.job_metadata import JobMetadata
 from ..tasks.result_error import DID_RUN, PICKLE_HINT, ResultError, unsendable
 from ..tasks.saved_values import JobOrigin
 from ..tasks.task import Task
 
-if TYPE_CHECKING:
-    from ..tasks.typed_results import ResultPacker
-
 
 class Encoder:
-    """Packs plain values. The results of a task may also have the type of its return annotation."""
+    """Packs results without pickle. Those of a task may also be the dataclasses and models of its annotation."""
 
     is_pickled = False  # A pickle has the record of its call's inputs at its end. Other records are saved values.
 
     def __init__(self, task: Task[..., Any] | None = None) -> None:
         """Create an encoder for the results of `task`, or for the calls of an executor if `task` is None."""
         self._task = task
-        self._may_warn = task is not None  # Whether the warning about enum results is still to be considered.
-        self._packer: ResultPacker | None = None  # Converts results of the annotated return type.
-        # Whether a result that needs no conversion may still need a mark, which tells the receiver to restore a class
-        # such as a named tuple.
-        self.marks_classes = False
-        if task is not None and task._returns is not None:
-            from ..tasks import typed_results  # Most tasks return plain values.
+        self._converter = ANY if task is None else task._result_converter
 
-            self._packer = typed_results.ResultPacker(task._returns, task.typed)
-            self.marks_classes = task._returns.names_lost_class
-
-    def pack(self, result: Any, record: bytes = b"") -> bytes | InPieces:
+    def pack(self, result: Any, record: bytes = b"", is_plain: bool = False) -> bytes | InPieces:
         """Serialize a result. Raises ResultError.
 
         A large result may be returned as `InPieces`, which is packed but not joined. `record` has the inputs of the
-        call, and only `PicklingEncoder` uses it.
+        call, and only `PicklingEncoder` uses it. `is_plain` asks for the plain form, which every submitter can read.
         """
         if type(result) is InPieces:
             return result
-        if type(type(result)) is EnumType and self._may_warn and self._task is not None:  # A member of an enum.
-            self._may_warn = False
-            _warn_of_enum(self._task, result)
 
         # The outer `try` turns any failure into ResultError. The inner one falls back to converting the result.
         try:
             try:
-                data: bytes | InPieces = pack(result, InPieces)
-                if self.marks_classes and self._packer is not None:
-                    return self._packer.mark_lost_classes(data, result)
-                return data
+                if is_plain:
+                    return pack_plain(result, InPieces)
+                if type(result) not in SCALARS:
+                    result = simplify(self._converter, result)
+                return pack(result, InPieces)
             except InvalidArgument:
                 # The result is not a plain value. It can be converted only if it fits the task's return annotation.
                 if self._task is None:
                     raise
-                if self._packer is not None:
-                    return self._packer.pack_converted(result)
+                if self._task._returns is not None:
+                    from ..tasks.typed_results import pack_converted  # Most tasks return plain values.
+
+                    return pack_converted(result, self._converter, is_plain)
                 if is_converted(type(result)):
                     hint = f"annotate the task with `-> {type(result).__name__}`"
                     raise InvalidArgument("its type is not the return annotation of the task", hint) from None
@@ -78,20 +65,23 @@ class Encoder:
         except BaseException as error:  # Converting a value runs its own code, which can raise anything.
             raise unsendable(error) from error
 
-    def pack_item(self, result: Any) -> bytes:
+    def pack_all(self, results: Sequence[Any], is_plain: bool) -> list[bytes] | None:
+        """Serialize the results of a batch in one step, or return None if any of them needs `pack`."""
+        if is_plain:
+            return pack_small_plain(results)
+        if self._converter is not ANY and not SCALARS.issuperset(map(type, results)):
+            try:
+                results = [simplify(self._converter, result) for result in results]
+            except Exception:  # `pack` fails only the job with the wrong result.
+                return None
+        return pack_small(results)
+
+    def pack_item(self, result: Any, is_plain: bool) -> bytes:
         """Serialize the result of one call of a block. Raises ResultError."""
         try:
-            return pack(result)
+            return pack_plain(result) if is_plain else pack(result)
         except InvalidArgument as error:
             raise unsendable(error, PICKLE_HINT) from None
-
-    def warn_of_zones(self, zone_count: int, function: Callable[..., Any]) -> None:
-        """Warn once if the results that were packed since `lost_zones.count` was `zone_count` have lost a zone."""
-        if self._task is None:
-            name = f"{getattr(function, '__module__', '')}:{getattr(function, '__qualname__', 'a function')}"
-        else:
-            name = self._task.name
-        lost_zones.warn_since(zone_count, f"a result of {name}")
 
     def attach_details(self, error: BaseException, running: Running | None = None) -> None:
         """Add to an exception whatever its receiver needs besides its text. `running` defaults to the running call."""
@@ -102,7 +92,7 @@ class PicklingEncoder(Encoder):
 
     is_pickled = True
 
-    def pack(self, result: Any, record: bytes = b"") -> bytes | InPieces:
+    def pack(self, result: Any, record: bytes = b"", is_plain: bool = False) -> bytes | InPieces:
         pieces = _pickle_result(result)
         trailer = b""
         if record:
@@ -111,7 +101,10 @@ class PicklingEncoder(Encoder):
             trailer = with_trailer(b"", record)
         return super().pack(pieces[0] + trailer if len(pieces) == 1 else InPieces.of_bytes(pieces, trailer))
 
-    def pack_item(self, result: Any) -> bytes:
+    def pack_all(self, results: Sequence[Any], is_plain: bool) -> None:
+        return None
+
+    def pack_item(self, result: Any, is_plain: bool) -> bytes:
         return b"".join(_pickle_result(result))
 
     def attach_details(self, error: BaseException, running: Running | None = None) -> None:
@@ -202,13 +195,6 @@ def _attach_pickle(error: Exception, carrier: Exception, running: Running | None
             carrier, (short_pickle if len(short_pickle) < ARGUMENTS_MAX - 100 else _dumps(None)) + SAVED_ERROR.encode()
         )
         running.first_job()._saved.save(SAVED_ERROR, lambda: data)
-
-
-def _warn_of_enum(task: Task[..., Any], member: Any) -> None:
-    """Warn that a member of a `StrEnum` or `IntEnum` loses its class. With an annotation, the submitter is warned."""
-    if isinstance(member, str | int | float) and "return" not in hints_of(task.function):
-        hint = f"annotate the task with `-> {type(member).__name__}`, and use @task(typed=True)"
-        warn_once(f"a result of {task.name} arrives as a plain value, and not as {type(member).__name__}: {hint}")
 
 
 def _dumps(value: Any) -> bytes:

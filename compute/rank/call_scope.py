@@ -13,9 +13,8 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ...common.errors import Interrupted
-from ...protocol.headers import FUNCTION, RECORDED, STUDY
+from ...protocol.headers import FROM, FUNCTION, RECORDED, STUDY
 from ...protocol.large_values import InPieces
-from ...protocol.values import lost_zones, pack_small
 from ..calls.call_loaders import Loader
 from ..calls.communicators import warn_of_communicators
 from ..calls.copied_generators import Watched, copied_generators
@@ -28,6 +27,7 @@ from ..protocol.job_errors import as_shared, trace_of_user
 from ..tasks.current_job import Running, mark_returned, running_call
 from ..tasks.ending import Killed
 from ..tasks.forks import end_child, generation
+from ..tasks.job_metadata import list_headers
 from ..tasks.result_error import check_batch
 from ..tasks.retry_later import mark_refusal
 
@@ -240,10 +240,8 @@ class CallScope:
         Both raise ResultError if the result cannot be packed, or is larger than the broker allows.
         """
         origin = self._running.origin
-        zone_count = lost_zones.count  # This grows when a datetime is packed without its named time zone.
-        data = self._call.encoder.pack(self.value, self._record) if self._is_sent else b""
-        if lost_zones.count != zone_count:
-            self._call.encoder.warn_of_zones(zone_count, self._call.function)
+        is_plain = FROM not in self._running.headers  # The submitter may not know the newer types.
+        data = self._call.encoder.pack(self.value, self._record, is_plain) if self._is_sent else b""
         # The result is ready if it is small, and if there is no record to store.
         if (
             type(data) is bytes
@@ -273,18 +271,12 @@ class CallScope:
         results = check_batch(task if call.package else call.name, self.value, len(indexes))
 
         self._store_record()
-        zone_count = lost_zones.count  # This grows when a datetime is packed without its named time zone.
 
-        # In the common case, all results are small plain values, and are packed in one step.
-        needs_encoder = call.encoder.is_pickled or call.encoder.marks_classes
-        if not (
-            needs_encoder
-            or any(issubclass(result_type, BaseException | InPieces) for result_type in {*map(type, results)})
-        ):
-            packed = pack_small(results)
+        # In the common case, all results are small and have the same kind of submitter, and are packed in one step.
+        forms = {not headers or FROM not in headers for headers in list_headers(running.metadata)}
+        if len(forms) == 1 and not any(issubclass(cls, BaseException | InPieces) for cls in {*map(type, results)}):
+            packed = call.encoder.pack_all(results, is_plain=forms.pop())
             if packed and max(map(len, packed)) <= min(origin.inline_max, origin.result_max):
-                if lost_zones.count != zone_count:
-                    call.encoder.warn_of_zones(zone_count, call.function)
                 return [*packed]
 
         # Otherwise pack each result separately. Large results are stored in the broker.
@@ -293,14 +285,12 @@ class CallScope:
             try:
                 if isinstance(result, BaseException):
                     raise self._make_failure(call, result, index, Running(origin, running.metadata[index : index + 1]))
-                outcomes.append(
-                    inline_or_store(call.encoder.pack(result, self._record), origin, running.metadata[index])
-                )
+                job = running.metadata[index]
+                data = call.encoder.pack(result, self._record, is_plain=FROM not in (job.headers or ()))
+                outcomes.append(inline_or_store(data, origin, job))
             except BaseException as error:
                 outcomes.append(make_fault(job_index, error))
 
-        if lost_zones.count != zone_count:
-            call.encoder.warn_of_zones(zone_count, call.function)
         # If every job has failed, add a remark about that to each error message.
         if len(results) > 1 and all(isinstance(result, BaseException) for result in results):
             return [

@@ -2,10 +2,12 @@
 
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import repeat
+from operator import attrgetter
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ...protocol.headers import FIRST_JOB, NEEDS, client_header
 from ...protocol.job_needs import NOTHING, Needs
+from ...protocol.wire import is_shared
 
 if TYPE_CHECKING:
     from ...client.messages.delivery import Span
@@ -91,3 +93,9 @@ class BatchMetadata(NamedTuple):
                 repeat(published_ms / 1000), repeat(failures), repeat(incarnations.get(lease, "")), strict=False,
             )  # fmt: skip
             yield from map(tuple.__new__, repeat(JobMetadata), fields)
+
+
+def list_headers(jobs: Sequence[JobMetadata]) -> list[Headers]:
+    """Return the headers of these jobs. If all jobs share their headers, list them only once."""
+    all_headers = [*map(attrgetter("headers"), jobs)]
+    return all_headers[:1] if is_shared(all_headers) else all_headers

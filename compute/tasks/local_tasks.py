@@ -7,6 +7,7 @@ from typing import Any
 from ...client.jobs.inputs import Handle, contains
 from ...common.errors import InvalidArgument
 from ...common.warnings import warn_once
+from .conversions import FROM_CALLER
 from .parameters import signature_of
 
 
@@ -56,7 +57,7 @@ def _check_arguments(task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) 
     arguments = task.by_name(args, kwargs)
     resolved = {name: value for name, value in arguments.items() if not contains(value, Handle)}
     # A typed task gets its arguments as instances of the annotated types.
-    arguments |= signature.from_plain(resolved, is_json=True) if signature and task.typed else {}
+    arguments |= signature.conversions.rebuild(resolved, FROM_CALLER) if signature and task.typed else {}
     if task.validate is not None and len(resolved) < len(arguments):
         warn_once(f"Executor.local cannot validate the calls of {task.name} that have futures as arguments")
     elif task.validate is not None:

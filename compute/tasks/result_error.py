@@ -45,8 +45,11 @@ def check_batch(task: str, results: object, count: int) -> Sequence[Any]:
     numpy = sys.modules.get("numpy")
     if numpy and isinstance(results, numpy.ndarray) and results.ndim:
         if len(results) == count:
+            # The array only stands in for a list, so its numbers and strings become Python's own.
+            if type(results) is numpy.ndarray and results.ndim == 1 and results.dtype.kind in "biufcSU":
+                return list[Any](results.tolist())
             # The dtype kinds "V", "M" and "m" are records, dates and durations.
-            # These cannot be sent as NumPy scalars, so they stay arrays.
+            # These have no plain form as NumPy scalars, so they stay arrays.
             return [results[row, ...] for row in range(count)] if results.dtype.kind in "VMm" else [*results]
         description = f"an array of shape {results.shape}"
     elif isinstance(results, list | tuple):

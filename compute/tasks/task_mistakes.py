@@ -95,8 +95,8 @@ def _check_options(task: Any, job_options: Collection[str]) -> None:
 
     `job_options` has the valid names of the defaults for the task's jobs, such as `priority`.
     """
-    if not isinstance(task.typed, bool):
-        raise _make_option_error(task, "typed", task.typed, "give True or False")
+    if not isinstance(task.typed, bool | None):
+        raise _make_option_error(task, "typed", task.typed, "give True, False or None")
     if not isinstance(task._positional, bool | None):
         raise _make_option_error(task, "positional", task._positional, "give True or False")
     try:

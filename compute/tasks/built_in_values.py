@@ -1,0 +1,61 @@
+"""Gives a value the built-in class that its annotation asks for, such as `float` for a NumPy scalar.
+
+A job would carry the value's own class, but a task that asks for a `str` or an `int` calls `path.endswith(...)` or
+`json.dumps(count)`.
+"""
+
+import sys
+from enum import Enum
+from pathlib import PurePath
+from typing import Any
+
+from ...client.values.annotations import is_time_of_pandas
+from ...client.values.converter import TIMES, Converter
+from ...client.values.plain_values import COLLECTIONS, SCALARS
+
+
+def simplify(converter: Converter, value: Any) -> Any:
+    """Return a value whose parts have the annotated built-in classes, or the value itself if nothing changes."""
+    if type(value) in SCALARS or converter.cls is Any or _is_flat(converter, value):
+        return value
+
+    if converter.is_union:
+        # A member that names the value's own class wins, so a path stays a path for `str | Path`.
+        own_members = [member for member in converter.members if type(value) is member.cls or member.cls is Any]
+        own_members += [member for member in converter.members if member.check is None and member.is_instance(value)]
+        candidates = (simplify(member, value) for member in own_members or converter.members)
+        return next((candidate for candidate in candidates if candidate is not value), value)
+
+    if converter.cls in SCALARS or converter.cls in TIMES or (converter.options and not converter.needs_rebuilding):
+        built_in = _to_built_in(value)
+        fits = converter.is_instance if converter.check is None else converter.check
+        return built_in if built_in is not value and fits(built_in) else value
+    return converter.replace_parts(value, simplify)
+
+
+def _is_flat(converter: Converter, value: Any) -> bool:
+    """Return True if a value obviously has no part to simplify. This spares most values the walk."""
+    if converter.is_dataclass:
+        return converter.arrives_unchanged(value)
+    if not (converter.arguments or converter.fields):
+        return isinstance(value, (dict, *COLLECTIONS))
+    if type(value) is dict:
+        return SCALARS.issuperset(map(type, value)) and SCALARS.issuperset(map(type, value.values()))
+    return type(value) in COLLECTIONS and SCALARS.issuperset(map(type, value))
+
+
+def _to_built_in(value: Any) -> Any:
+    """Return the value of a built-in class that stands for this one, or the value itself if there is none."""
+    if isinstance(value, PurePath):
+        return str(value)
+    if isinstance(value, Enum) and isinstance(value, str | int | float):
+        return value.value if value.value == value else value
+    if isinstance(value, bytearray):
+        return bytes(value)
+    if isinstance(value, getattr(sys.modules.get("numpy"), "generic", ())) and value.dtype.kind in "biufSU":
+        return value.item()
+    if is_time_of_pandas(type(value)) and hasattr(value, "to_pydatetime"):
+        return value if value.nanosecond else value.to_pydatetime()
+    if is_time_of_pandas(type(value)):
+        return value if value.nanoseconds else value.to_pytimedelta()
+    return value
