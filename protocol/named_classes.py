@@ -119,13 +119,13 @@ def _find_class(class_name: ClassName, base: type, fits: Callable[[type], bool])
         modules = [_MAIN, *script] if script == [_name_script()] else [*script, _MAIN]
 
     for name in modules:
-        for cls in _iterate_namesakes(name, path, base):
+        for cls in iterate_namesakes(name, path, base):
             if fits(cls):
                 return cls
     return None
 
 
-def _iterate_namesakes(module: str, path: str, base: type) -> Iterator[type]:
+def iterate_namesakes(module: str, path: str, base: type) -> Iterator[type]:
     """Yield the subclasses of `base` with this name: first the one in the module, and then all, the newest first.
 
     A class is not in its module if it is local to a function, or if it has arrived in a pickle.

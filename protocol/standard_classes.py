@@ -24,10 +24,9 @@ _NUMPY_SCALARS: Final = (
     "bool", "int8", "int16", "int32", "int64", "intc", "longlong", "uint8", "uint16", "uint32", "uint64", "uintc",
     "ulonglong", "float16", "float32", "float64", "complex64", "complex128", "str_", "bytes_",
 )  # fmt: skip
+_BUILT_INS: Final = (bool, int, float, complex, str, bytes, bytearray, list, tuple, set, frozenset, dict)
 _FACTORIES: Final[dict[str, type]] = {
-    cls.__name__: cls
-    for cls in (bool, int, float, complex, str, bytes, bytearray, list, tuple, set, frozenset, dict)
-    + (Counter, OrderedDict, defaultdict, deque)
+    cls.__name__: cls for cls in (*_BUILT_INS, Counter, OrderedDict, defaultdict, deque)
 }
 _TIME_UNITS: Final = {"s": "seconds", "ms": "milliseconds", "us": "microseconds"}
 

@@ -1,27 +1,28 @@
-"""Describes the types in a saved value, which has no annotation from which it could be rebuilt.
+"""Describes the dataclasses and models in a saved value, which has no annotation from which it could be rebuilt.
 
-A *shape* is None for a plain value. Otherwise it is the name of the value's class and the shapes of its parts. If all
-parts have the same shape, it is listed once. A job saves its shapes as one more value, so the saved values themselves
-stay plain. Names are looked up only among the classes that the process has, because importing a module runs its code.
+A *shape* is None for a value that `pack` carries as it is. Otherwise it is the name of the value's class and the shapes
+of its parts. If all parts have the same shape, it is listed once. Releases up to 0.10.0 also have shapes for enums,
+decimals, UUIDs and paths. A job saves its shapes as one more value. Names are looked up only among the classes that the
+process has, because importing a module runs its code.
 """
 
 import logging
-import sys
 import zlib
+from collections import deque
+from contextlib import suppress
 from dataclasses import is_dataclass
-from functools import partial
 from itertools import cycle
-from pathlib import PosixPath
 from typing import Any, Final
 
 from ...common.errors import InvalidArgument
+from ...protocol.named_classes import ENUM, iterate_namesakes, keep_unknown_classes
 from ...protocol.values import pack, unpack, unpack_marked
 from .converter import find_converter
-from .plain_values import PACKED, SCALARS, difference, fields_of, is_converted, to_plain
+from .plain_values import PACKED, SCALARS, can_travel, difference, fields_of, is_converted, refill, to_plain
 
 log = logging.getLogger("penstock")
 
-_CONTAINERS: Final = (dict, list, tuple, set, frozenset)
+_CONTAINERS: Final = (dict, list, tuple, set, frozenset, deque)
 
 
 class SavedTypes:
@@ -32,20 +33,18 @@ class SavedTypes:
         self._classes: dict[str, Any] = {_name_of(cls): cls for cls in _CONTAINERS}
 
     def pack(self, value: Any) -> tuple[bytes, Any]:
-        """Return a value's plain bytes and its entry for `add`. Raises InvalidArgument.
+        """Return a value's bytes and its entry for `add`. Raises InvalidArgument.
 
         The entry is None if the value needs no shape, and otherwise [shape, flag]. The flag says whether the plain
-        value may stand in for the value, as a string may for a `StrEnum`.
+        value may stand in for the value, which is true only in the entries of earlier releases.
         """
+        with suppress(InvalidArgument):
+            return pack(value), None
+
+        # The value needs a conversion, so check that its shape rebuilds it.
         try:
-            try:
-                # Most values can be packed as they are. `and` makes the entry None if there is no shape. The
-                # argument False says that `to_plain` is not used.
-                return pack(value), (shape := self._shape_of(False, value)) and [shape, True]
-            except InvalidArgument:
-                # The value needs a conversion, so check below that its shape rebuilds it.
-                data = pack(plain := to_plain(value))
-                shape = self._shape_of(True, value)
+            data = pack(plain := to_plain(value, keeps_classes=True))
+            shape = self._shape_of(value)
             if change := difference(value, self._rebuild(plain, shape), "the value"):
                 raise InvalidArgument(change, "save a plain value")
         except (RecursionError, TypeError, ValueError) as error:
@@ -66,33 +65,42 @@ class SavedTypes:
 
     def unpack(self, data: bytes, entry: Any, is_needed: bool = True) -> Any:
         """Rebuild a value. If that fails, raise InvalidArgument, or warn and return the plain value if it will do."""
+        with keep_unknown_classes() as unknown:
+            plain = unpack_marked(data) if entry else unpack(data)
+
+        # A tuple will do for a named tuple, and a string for the member of a `StrEnum`. The second part of a
+        # member says whether it equals its plain value.
+        needs_class = {(name[0], name[1]): kind == ENUM and not parts[1] for kind, name, *parts in unknown}
+        for (module, path), is_essential in needs_class.items():
+            _report(_make_unknown_error(module, path), is_needed and is_essential)
+        if unknown:
+            plain = unpack_marked(data)
+
         try:
-            return self._rebuild(unpack_marked(data), entry[0]) if entry else unpack(data)
+            return self._rebuild(plain, entry[0]) if entry else plain
         except InvalidArgument as error:
-            if is_needed and not entry[1]:
-                raise
-            log.warning("a saved value is returned as a plain value, because %s", error)
+            _report(error, is_needed and not entry[1])
             return unpack(data)
 
-    def _shape_of(self, has_lists: bool, value: Any) -> Any:
-        """Return a value's shape: None for a plain value, and otherwise [class name, shapes of its parts].
+    def _shape_of(self, value: Any) -> Any:
+        """Return None for a value that needs no conversion, and otherwise [class name, shapes of its parts].
 
-        `has_lists` means that the value is saved through `to_plain`, which turns some sets into lists. The parts of a
-        dataclass or dictionary are its (key, value) pairs. The classes are remembered for `_rebuild`.
+        The parts of a dataclass or dictionary are its (key, value) pairs. The classes are remembered for `_rebuild`.
         """
         if (cls := type(value)) in SCALARS:
             return None
-        shape_of = partial(self._shape_of, has_lists)
-        if cls not in _CONTAINERS and is_converted(cls):  # For example, a dataclass, an enum or a path.
+        if is_converted(cls):
+            if can_travel(value):
+                return None
             self._classes[_name_of(cls)] = cls
-            return [_name_of(cls), [*map(shape_of, fields_of(value).items())] if is_dataclass(cls) else []]
+            return [_name_of(cls), [*map(self._shape_of, fields_of(value).items())] if is_dataclass(cls) else []]
 
-        # A container needs a shape only if one of its parts has one, or if it is a set that may become a list.
+        # A container needs a shape only if one of its parts has one.
         base = next((container for container in _CONTAINERS if isinstance(value, container)), None)
         if base is None or SCALARS.issuperset(map(type, value.items() if base is dict else value)):
             return None
-        shapes = [*map(shape_of, _parts_of(value, base))]
-        if not any(shapes) and not (has_lists and base in (set, frozenset)):
+        shapes = [*map(self._shape_of, _parts_of(value, base))]
+        if not any(shapes):
             return None
         # If all parts have the same shape, list it only once.
         return [_name_of(base), shapes[:1] if shapes.count(shapes[0]) == len(shapes) else shapes]
@@ -104,7 +112,8 @@ class SavedTypes:
         cls = self._classes[name] = self._classes.get(name) or _find_class(name)
         parts = [*map(self._rebuild, _parts_of(plain, cls), cycle(shapes))] if shapes else []
         if cls in _CONTAINERS:
-            return cls(parts)
+            # A `Counter` or a named tuple has arrived with its class, but a set of dataclasses as a list.
+            return refill(plain, parts) if isinstance(plain, cls) else cls(parts)
         return find_converter(cls).rebuild(dict(parts) if shapes else plain, "the saved value", PACKED)
 
 
@@ -116,26 +125,25 @@ def _parts_of(value: Any, cls: type) -> Any:
 
 
 def _name_of(cls: type) -> str:
-    # The module that defines PosixPath depends on the version of Python.
-    return "pathlib:Path" if cls is PosixPath else f"{cls.__module__}:{cls.__qualname__}"
+    return f"{cls.__module__}:{cls.__qualname__}"
 
 
 def _find_class(name: str) -> type:
-    """Return the class "module:qualified name", without importing anything. Raises InvalidArgument.
-
-    Look in the module first. Otherwise take the newest class of that name, which may be local or unpickled. Only
-    classes whose values Penstock converts are accepted.
-    """
+    """Return the loaded class "module:qualified name", if Penstock converts its values. Raises InvalidArgument."""
     module, _, path = name.partition(":")
-    cls: Any = getattr(sys.modules.get(module), "__dict__", {}).get(path)
-    if isinstance(cls, type) and is_converted(cls):
-        return cls
+    for cls in iterate_namesakes(module, path, object):
+        if is_converted(cls):
+            return cls
+    raise _make_unknown_error(module, path)
 
-    # Walk through all classes of this process, starting from `object`.
-    classes: list[type] = [object]
-    while classes:
-        candidate = classes.pop()
-        classes += type.__subclasses__(candidate)
-        if candidate.__qualname__ == path and candidate.__module__ == module and is_converted(candidate):
-            return candidate
-    raise InvalidArgument(f"the saved value has the unknown class {name}", f"import {module} before you read the value")
+
+def _make_unknown_error(module: str, path: str) -> InvalidArgument:
+    return InvalidArgument(
+        f"the saved value has the unknown class {module}:{path}", f"import {module} before you read the value"
+    )
+
+
+def _report(error: InvalidArgument, is_fatal: bool) -> None:
+    if is_fatal:
+        raise error
+    log.warning("a saved value is returned as a plain value, because %s", error)

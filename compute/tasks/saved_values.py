@@ -365,11 +365,6 @@ class SavedValues:
             raise InvalidArgument(f"{subject} cannot be saved: {error.message}", error.hint) from error
         stored_data = self._store_if_large(data, subject)
 
-        if self.is_of_study and name not in self._names:
-            from .study_checks import warn_of_changed_types  # Imported late to keep startup fast.
-
-            warn_of_changed_types(value, self.value_of((data, entry)))
-
         # Check and record the job's input files first, because the process may be killed once the value is stored.
         self.check_files()
         self.save_inputs(self._inputs())

@@ -326,9 +326,9 @@ def call():
     job = penstock.current_job()
     found = job.seed, job.step_id("charge")
     if os.environ["JOB_ID"] == "1":
-        job.step("count", collections.Counter)
-        job.step("grid", numpy.ones, (2, 2), order="F")
         job.save({"counts": [collections.Counter()]})
+    if os.environ["JOB_ID"] == "2":
+        assert type(job.saved["counts"][0]) is collections.Counter
     raise ValueError(*found)
 
 seen = []
@@ -341,9 +341,8 @@ assert seen[0] == seen[1] == seen[2] and not {*seen[0]} & {*seen[3]}, seen
 
 
 @pytest.mark.long
-def test_a_continued_call_keeps_its_seed_and_its_keys_and_changed_types_are_reported(desk):
-    warnings = desk.python(IDENTITY).stderr
-    assert warnings.count("a saved Counter comes back as dict") == warnings.count("in Fortran order") == 1
+def test_a_continued_call_keeps_its_seed_its_keys_and_the_classes_of_its_state(desk):
+    assert desk.python(IDENTITY).returncode == 0
 
 
 INTERRUPTED = """

@@ -2,6 +2,7 @@
 
 import enum
 import pickle
+from dataclasses import dataclass
 from decimal import Decimal
 from pathlib import Path
 
@@ -11,7 +12,6 @@ import pytest
 from kit.value_samples import Change, Color, Level, Line, Size, described
 
 import penstock
-from penstock.client.connection.operations import fetch_saved_value
 from penstock.client.values import saved_types
 from penstock.compute.tasks.known import _tasks_by_queue
 from penstock.compute.tasks.saved_values import SavedValues
@@ -157,7 +157,7 @@ def test_reuse_tells_a_set_field_from_an_unset_one(broker, client):
 
 
 @pytest.mark.slow
-def test_saved_types_outlive_a_restart_and_a_retry_and_the_bytes_are_plain(broker, client):
+def test_saved_types_outlive_a_restart_and_a_retry(broker, client):
     local = enum.Enum("Local", "A")
     value = [PRICE, "9.50", local.A]
     dead = read_in_job(broker, client, lambda job: job.step("one", lambda: value) / 0, max_failures=1)
@@ -166,7 +166,11 @@ def test_saved_types_outlive_a_restart_and_a_retry_and_the_bytes_are_plain(broke
     read_in_job(broker, client, lambda job: job.step("one", int))
     assert again.result() == described(again.saved("one")) == described(value)
     assert again.describe().saved == ("one",)
-    assert msgpack.unpackb(client._run(fetch_saved_value("readers", again.offset, "one"))) == ["9.50", "9.50", 1]
+
+
+@dataclass
+class Saved:
+    content: object
 
 
 @pytest.mark.slow
@@ -180,14 +184,14 @@ def test_a_state_keeps_its_types_if_later_attempts_die_between_the_types_and_the
 
     def read(job):
         seen.append(job.saved)
-        job.save([PRICE, Size.SMALL, Color.RED, "9.50"][job.attempt - 1])
+        job.save([Saved(PRICE), [Saved(1)], Color.RED, "9.50"][job.attempt - 1])
         if job.attempt == 1:
             raise OSError("failed")
         return job.saved
 
     monkeypatch.setattr(SavedValues, "_store", dying)
     assert read_in_job(broker, client, read).result() == described("9.50")
-    assert seen == [None, PRICE, PRICE, PRICE]
+    assert seen == [None, *[Saved(PRICE)] * 3]
 
 
 def test_a_missing_class_is_an_error_unless_the_plain_value_is_equal(caplog):
