@@ -283,11 +283,6 @@ class JobSpec(NamedTuple):
         return PackedJob(body, with_parent_ids(self.header(), args), {**args, "jobs": True} if is_checked else args)
 
 
-def without_origin(header: Header) -> Header:
-    """Return the headers for a body of raw bytes, which may come from anywhere."""
-    return {name: value for name, value in (header or {}).items() if name != FROM} or None
-
-
 def warn_of_partial(function: Any) -> None:
     """Warn if `function` is a `partial` of a task, which shared pools run like any plain function."""
     if type(function) is partial and is_task(function.func):

@@ -6,6 +6,7 @@ from the methods here.
 """
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from itertools import chain, repeat
 from typing import Any
 
 from ...common.errors import InvalidArgument, TooLarge
@@ -352,10 +353,11 @@ class Consumer(SyncMethods, BaseConsumer[Message, AckReceipt], Closing):
             results if type(results) is list else check_iterable(results, "results", "one for each message")
         )
         messages = check_list(messages, "messages", "messages")
-        results = [*result_iterable]
-        if len(messages) != len(results):
-            raise InvalidArgument(f"{len(results)} results for {len(messages)} messages", "give one for each")
-        return self.complete_packed_many(messages, [*map(pack_result, messages, results, strict=True)])
+        # A generator may refill one list, so each result is packed before the next is read.
+        packed = [*map(pack_result, chain(messages, repeat(None)), result_iterable, strict=False)]
+        if len(messages) != len(packed):
+            raise InvalidArgument(f"{len(packed)} results for {len(messages)} messages", "give one for each")
+        return self.complete_packed_many(messages, packed)
 
     def complete_packed_many(self, messages: Sequence[BaseMessage], results: Sequence[bytes]) -> AckReceipt:
         """Do the same as `complete_many`, with results that are already encoded as msgpack."""

@@ -25,7 +25,8 @@ from ..connection.steps import Steps, Wait
 from ..connection.sync_methods import SyncMethods
 from ..connection.traced_steps import Pack, trace_steps
 from ..jobs.inputs import check_broker
-from ..jobs.spec import JobSpec, TaskLike, check_job_names, job_for, with_context, without_origin
+from ..jobs.spec import JobSpec, TaskLike, check_job_names, job_for, with_context
+from ..types.headers import without_origin
 from ..jobs.submit import with_queue
 from ..jobs.support import TRANSACTION
 from ..messages.ack_batcher import merge_adjacent

@@ -7,7 +7,7 @@ from typing import Any
 import msgpack
 
 from ...common.errors import InvalidArgument
-from ...protocol.headers import AFTER, KEY, RESERVED, SET_BY_CLIENTS
+from ...protocol.headers import AFTER, DIGITS, FROM, KEY, RESERVED, SET_BY_CLIENTS
 from .checks import check_iterable
 
 Header = dict[str, Any] | None
@@ -54,6 +54,11 @@ def build_headers(headers: Sequence[Mapping[str, Any] | None] | None, count: int
 def with_headers(options: Mapping[str, Any], extra: Mapping[str, Any]) -> dict[str, Any]:
     """Return a copy of the job options with the headers in `extra` added. Raises InvalidArgument."""
     return {**options, "headers": {**(build_header(options.get("headers"), None) or {}), **extra} or None}
+
+
+def without_origin(header: Header) -> Header:
+    """Return the headers of a job without those that say where its arguments come from."""
+    return {name: value for name, value in (header or {}).items() if name not in (FROM, DIGITS)} or None
 
 
 def with_parent_ids(header: Header, args: Mapping[str, Any]) -> Header:

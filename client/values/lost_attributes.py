@@ -53,4 +53,4 @@ def _is_alike(first: Any, second: Any) -> bool:
     if cls is not type(second) or is_converted(cls):
         return False
     has_items = hasattr(cls, "__array__") or hasattr(cls, "tocoo")
-    return pickle.dumps(first) == pickle.dumps(second) if has_items else cls.__eq__ is object.__eq__
+    return pickle.dumps(first) == pickle.dumps(second) if has_items else cls.__eq__ is vars(object)["__eq__"]

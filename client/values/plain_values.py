@@ -108,7 +108,7 @@ def to_plain(value: Any, fields: Fields = "all", keeps_classes: bool = False) ->
     if isinstance(value, AS_STRINGS):
         return value if keeps_classes and can_travel(value) else str(value)
     if is_time_of_pandas(cls) and not keeps_classes and can_travel(value, values.pack_plain):
-        return value.to_pydatetime() if isinstance(value, datetime) else value.to_pytimedelta()
+        return value.to_pydatetime() if hasattr(value, "tzinfo") else value.to_pytimedelta()
 
     if is_model(cls):
         # Convert what pydantic has left in the dump, such as enums and its own URL type.

@@ -296,8 +296,8 @@ def _read_scalar(converter: Converter, reading: Reading, plain: Any) -> Any:
 
 def _read_time(converter: Converter, reading: Reading, plain: Any) -> Any:
     """Convert to a time or a duration. A number is in seconds, and is rounded to milliseconds except in an event."""
-    cls = converter.cls
-    base = next(base for base in TIMES if issubclass(cls, base))
+    cls: Any = converter.cls
+    base: Any = next(base for base in TIMES if issubclass(cls, base))
     if base is timedelta and type(plain) in (int, float) and reading.is_event:
         plain = timedelta(seconds=plain)
     elif base is timedelta and type(plain) in (str, int, float):

@@ -52,7 +52,8 @@ def _to_built_in(value: Any) -> Any:
         return value.value if value.value == value else value
     if isinstance(value, bytearray):
         return bytes(value)
-    if isinstance(value, getattr(sys.modules.get("numpy"), "generic", ())) and value.dtype.kind in "biufSU":
+    is_numpy_scalar = isinstance(value, getattr(sys.modules.get("numpy"), "generic", ()))
+    if is_numpy_scalar and value.dtype.kind in "biufSU":
         return value.item()
     if is_time_of_pandas(type(value)) and hasattr(value, "to_pydatetime"):
         return value if value.nanosecond else value.to_pydatetime()

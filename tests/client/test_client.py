@@ -238,7 +238,7 @@ def test_arrays_travel_as_arguments_and_results(client: penstock.Client, queue: 
 
 def test_the_name_of_the_task_travels_with_the_job(client: penstock.Client, queue: str) -> None:
     client.submit(queue, 1, task="double")
-    assert client.peek(queue)[0].all_headers == {"penstock-task": "double"}
+    assert client.peek(queue)[0].all_headers == {"penstock-task": "double", "penstock.from": "python"}
 
 
 def test_a_failed_job_raises_its_error_with_traceback_and_rank(client: penstock.Client, queue: str) -> None:

@@ -13,6 +13,8 @@ from penstock.common.errors import AlreadyExists, to_body
 from penstock.protocol import values, wire
 from penstock.testing import Broker
 
+FROM_PYTHON = {"penstock.from": "python"}
+
 Answer = tuple[str, dict[str, Any], bytes | None]
 
 LIMIT_S = 20.0
@@ -204,12 +206,12 @@ def test_a_job_carries_its_options(client: penstock.Client, book: Queue) -> None
     properties = {"priority": 3, "delay_ms": 5000, "ids": ["a"], "max_failures": 2}
     assert args == {"queue": "work", "count": 1, "jobs": True, **properties}
     assert bodies == [values.pack({"x": 1})]
-    assert headers == [{"h": 1, "penstock-key": "k", "penstock-task": "t", "penstock-time-limit-ms": 60_000}]
+    assert headers == [{"h": 1, "penstock-key": "k", "penstock-task": "t", "penstock-time-limit-ms": 60_000, **FROM_PYTHON}]
 
 
-def test_a_plain_job_carries_nothing_but_that_it_is_one(client: penstock.Client, book: Queue) -> None:
+def test_a_plain_job_carries_nothing_but_that_it_is_one_from_python(client: penstock.Client, book: Queue) -> None:
     client.submit("work", 1, delay=None, after=None)
-    assert book.appends == [({"queue": "work", "count": 1, "jobs": True}, [values.pack(1)], None)]
+    assert book.appends == [({"queue": "work", "count": 1, "jobs": True}, [values.pack(1)], [FROM_PYTHON])]
 
 
 def test_an_id_that_is_taken_is_an_error_or_gives_the_other_job(client: penstock.Client, book: Queue) -> None:
@@ -297,7 +299,7 @@ def test_a_gather_job_waits_for_the_whole_array(client: penstock.Client, book: Q
     assert jobs.gather.queue == "sums"
     assert (args["queue"], args["after"]) == ("sums", [["work", 0, 3]])
     assert bodies == [values.pack({"by": "n"})]
-    assert headers == [{"penstock-after": [["work", 0, 3]]}]
+    assert headers == [{"penstock-after": [["work", 0, 3]], **FROM_PYTHON}]
 
 
 def test_a_gather_task_is_checked_before_the_array_is_sent(client: penstock.Client, book: Queue) -> None:

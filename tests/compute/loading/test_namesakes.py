@@ -89,7 +89,7 @@ def test_a_job_of_another_task_is_not_run_by_the_test_broker_or_the_debugger(loa
             job = load("billing", DELETE.replace("delete", "send_invoice")).send_invoice.submit(client)
         accounts = load("accounts", DELETE)
         headers = client._run(fetch_job_message(job.queue, job.offset)).body["headers"]
-        assert headers == {CHECKED: True}
+        assert headers == {CHECKED: True, "penstock.from": "python"}
         stored = client.submit("namesakes", {}, task="send_invoice", headers={OLD_CHECKED: True})
         assert broker.run_tasks("namesakes", accounts) == Ran(failed=2)
 

@@ -187,32 +187,3 @@ def solve(comm, matrix):
     return matrix
 
 
-def submit_through_executor(client, value):
-    executor = penstock.Executor(client, queue=solve.queue, bundle=False)
-    executor.options(ranks=2).submit(math.prod, value)
-    executor.shutdown(cancel_futures=True)
-
-
-WAYS = {
-    "one job": lambda client, value: solve.submit(client, matrix=value),
-    "a later row": lambda client, value: solve.submit_many(client, [{"matrix": 1}, {"matrix": [({"a": value},)]}]),
-    "map": lambda client, value: client.map(solve, [value]),
-    "function": lambda client, value: client.map(math.prod, [value], queue=solve.queue, ranks=2),
-    "executor": submit_through_executor,
-    "by name": lambda client, value: client.submit(solve.queue, {"matrix": value}, task="solve", ranks=2),
-    "many by name": lambda client, value: client.submit_many(solve.queue, [{"matrix": value}], ranks=2),
-}
-
-
-@pytest.mark.parametrize("way", WAYS)
-def test_an_array_in_fortran_order_gives_one_warning(way, caplog):
-    warn_once.cache_clear()
-    with Broker() as broker, caplog.at_level(logging.WARNING, "penstock"):
-        client = broker.connect()
-        client.create_queue(solve.queue)
-        for harmless in (np.ones((2, 3)), np.ones(3), np.ones((3, 1), order="F")):
-            WAYS[way](client, harmless)
-        assert "Fortran" not in caplog.text
-        for _ in range(2):
-            WAYS[way](client, np.ones((2, 3), order="F"))
-    assert caplog.text.count("numpy.asfortranarray") == 1
