@@ -184,4 +184,4 @@ def _reading_key(spec: JobSpec, arguments: dict[str, Any], digits: str) -> tuple
     is_text = spec.headers.get(FROM) == FROM_TEXT
     if is_text and digits and signature.conversions.has_decimals:
         return FROM_TEXT, digits
-    return (FROM_TEXT,) if signature.conversions.is_read_differently(arguments, is_text) else ()
+    return (FROM_TEXT,) if spec.source._preparer.is_read_differently(arguments, is_text) else ()

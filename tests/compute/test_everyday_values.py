@@ -1,4 +1,4 @@
-"""Everyday values of pandas, NumPy and dataclasses arrive, or a warning says what is lost."""
+"""Everyday values of pandas, NumPy and dataclasses arrive, or are refused."""
 
 import enum
 import functools
@@ -6,6 +6,7 @@ import logging
 import time
 from dataclasses import dataclass
 from datetime import datetime, timedelta
+from decimal import Decimal
 
 import numpy
 import pytest
@@ -71,41 +72,46 @@ def call(caplog):
     return call
 
 
-@pytest.mark.parametrize("function", [return_annotated, return_unannotated])
-def test_a_result_that_loses_its_enum_causes_one_warning(call, function):
-    result, (warning,) = call(function)
-    assert (type(result), "not as Status" in warning) == (str, True)
-
-
-@pytest.mark.parametrize(("function", "typed", "kind"), [(return_annotated, True, Status), (return_string, False, str)])
-def test_a_result_of_its_annotated_type_causes_no_warning(call, function, typed, kind):
+@pytest.mark.parametrize("typed", [None, True])
+@pytest.mark.parametrize(
+    ("function", "kind"), [(return_annotated, Status), (return_unannotated, Status), (return_string, str)]
+)
+def test_a_result_keeps_its_enum_unless_it_is_annotated_as_a_string(call, function, typed, kind):
     result, warned = call(function, typed=typed)
     assert (type(result), warned) == (kind, [])
 
 
-def test_only_attributes_that_get_lost_cause_a_warning(call):
+def test_attributes_that_are_cached_or_new_each_time_are_harmless(call):
     model = Model(3)
     assert model.area == 9
     assert call(fit, model) == (3, [])
-    model.weights[0], model.options["rate"], model.label = 1, 2, "x"
-    assert [each.split()[0] for each in call(fit, model)[1]] == ["Model.weights", "Model.options", "Model.label"]
 
 
-@pytest.mark.parametrize(("typed", "name", "count"), [(True, "Timestamp", 0), (False, "datetime", 1)])
-def test_an_annotated_timestamp_is_rebuilt_or_causes_a_warning(call, typed, name, count):
-    result, warned = call(name_type, pandas.Timestamp("2030-01-31"), typed=typed)
-    assert (result, len(warned)) == (name, count)
+@pytest.mark.parametrize(
+    ("name", "value"), [("weights", numpy.arange(30.0) // 29), ("options", {"rate": Decimal(2)}), ("label", "x")]
+)
+def test_an_attribute_that_would_get_lost_is_refused_each_time(call, name, value):
+    model = Model(30)
+    setattr(model, name, value)
+    for _ in range(2):
+        with pytest.raises(InvalidArgument, match=f"model.{name} is not a field of Model"):
+            call(fit, model)
 
 
-def test_the_times_of_pandas_are_sent_as_those_of_python():
+@pytest.mark.parametrize("typed", [None, True])
+def test_an_annotated_timestamp_keeps_its_class(call, typed):
+    assert call(name_type, pandas.Timestamp("2030-01-31"), typed=typed) == ("Timestamp", [])
+
+
+def test_the_plain_forms_of_pandas_times_are_those_of_python():
     sent = [pandas.Timestamp("2030-01-02"), pandas.Timedelta(days=1)]
-    assert values.pack(sent) == values.pack([datetime(2030, 1, 2), timedelta(days=1)])
+    assert values.pack_plain(sent) == values.pack([datetime(2030, 1, 2), timedelta(days=1)])
 
 
 @pytest.mark.parametrize("value", [pandas.NaT, pandas.Timestamp(1), pandas.Timedelta(1)])
-def test_a_time_that_python_cannot_hold_is_refused(value):
+def test_a_time_that_python_cannot_hold_has_no_plain_form(value):
     with pytest.raises(InvalidArgument, match="nanoseconds"):
-        values.pack(value)
+        values.pack_plain(value)
 
 
 def test_a_reader_drops_a_stored_frequency_that_it_cannot_rebuild(monkeypatch):

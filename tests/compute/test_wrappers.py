@@ -185,4 +185,3 @@ def test_wrappers_work_with_concurrency_and_on_mpi_ranks(start):
         [*jobs, ("on_ranks", {"numbers": [1, 2]}), ("prices", {"price": "1.5"})], tasks="wrapped_tasks"
     ).finish()
     assert run.outcomes == {at: ("done", each) for at, each in enumerate(expected)}
-    assert "typed=True" in str([report.lines for report in run.source.reports[len(jobs) + 1]])

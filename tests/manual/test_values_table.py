@@ -1,8 +1,7 @@
-"""Each cell of the table of Python values in docs/reference/values.md says what really arrives."""
+"""Each kind of value arrives on each path as the section "Python values" of docs/reference/values.md promises."""
 
 import dataclasses
 import enum
-import re
 from collections import Counter, OrderedDict
 from datetime import UTC, date, datetime, time, timedelta, timezone
 from decimal import Decimal
@@ -12,7 +11,6 @@ from uuid import UUID
 from zoneinfo import ZoneInfo
 
 import pytest
-from kit.project import ROOT
 from starlette.testclient import TestClient
 
 import penstock
@@ -52,39 +50,27 @@ Shape = enum.Enum("Shape", {"ROUND": "round"})
 Color = enum.StrEnum("Color", {"RED": "red"})
 Level = enum.IntEnum("Level", {"HIGH": 2})
 
-SAMPLES = {
-    "List, dictionary, string, number": [[1, "a"], {"a": None}, "é", 7, 2.5],
-    "Tuple, set": [(1, 2), {1, 2}],
-    "Named tuple": [Point(1, 2)],
-    "Dataclass, pydantic model, `Counter`, `OrderedDict`": [Size(3), Order(count=2), Counter("aab"), OrderedDict(b=1)],
-    "`UUID`, `Decimal`, `Path`": [UUID(int=7), Decimal("1.10"), Path("runs/a")],
-    "`Enum`": [Shape.ROUND],
-    "`StrEnum`, `IntEnum`": [Color.RED, Level.HIGH],
-    "`date`, `time`, `datetime`, `timedelta`": [
-        date(2031, 1, 2),
-        time(3, 4),
-        datetime(2031, 1, 2, tzinfo=UTC),
-        timedelta(seconds=90.5),
-    ],
-    "`datetime` in a named time zone": [datetime(2031, 1, 2, tzinfo=ZoneInfo("Europe/Berlin"))],
-    "Bytes, NumPy array": [b"\xff", numpy.arange(3)],
-    "Other classes": [Plain()],
-}
+PATHS = ["Task", "Event", "Executor", "HTTP"]
+TIMES = [date(2031, 1, 2), time(3, 4), datetime(2031, 1, 2, tzinfo=ZoneInfo("Europe/Berlin")), timedelta(seconds=90.5)]
+
+# The samples of each kind, and how they arrive on the four paths. "annotated" means that they need an annotation.
+KINDS = [
+    ([[1, "a"], {"a": None}, "é", 7, 2.5], "same", "same", "same", "same"),
+    ([(1, 2), {1, 2}], "same", "annotated", "same", "list"),
+    ([Point(1, 2)], "same", "annotated", "same", "list"),
+    ([Size(3), Order(count=2)], "annotated", "annotated", "same", "object"),
+    ([Counter("aab"), OrderedDict(b=1)], "same", "annotated", "same", "object"),
+    ([UUID(int=7), Decimal("1.10"), Path("runs/a"), *TIMES], "same", "annotated", "same", "string"),
+    ([Shape.ROUND, Color.RED, Level.HIGH], "same", "annotated", "same", "its value"),
+    ([b"\xff", numpy.arange(3)], "same", "refused", "same", "object"),
+    ([Plain()], "refused", "refused", "same", "refused"),
+]
 
 
-def read_column(title):
-    """Return the cells of a column by the first cell of their row."""
-    page = (ROOT / "docs/reference/values.md").read_text()
-    section = page.partition("## Python values\n")[2].partition("\n## ")[0]
-    titles, *rows = (line.split(" | ") for line in re.findall(r"^\| (.*) \|$", section, re.MULTILINE))
-    assert titles == ["Value", "Task", "Event", "Executor", "HTTP"]
-    return {row[0]: row[titles.index(title)] for row in rows}
-
-
-def check_column(title, judge):
-    """Compare each cell with what `judge` says about each sample of its row."""
-    observed = {kind: {judge(value) for value in values} for kind, values in SAMPLES.items()}
-    assert observed == {kind: {cell} for kind, cell in read_column(title).items()}
+def check_column(path, judge):
+    """Compare what `judge` says about each sample with what is expected on this path."""
+    expected = [(repr(value), cells[PATHS.index(path)]) for samples, *cells in KINDS for value in samples]
+    assert [(repr(value), judge(value)) for samples, *_ in KINDS for value in samples] == expected
 
 
 def is_same(arrived, value):
@@ -92,10 +78,7 @@ def is_same(arrived, value):
 
 
 def name_change(arrived, value):
-    if arrived is REFUSED:
-        return "refused"
-    has_fixed_offset = isinstance(arrived, datetime) and type(arrived.tzinfo) is timezone
-    return "fixed offset" if has_fixed_offset and arrived == value else f"changed to {arrived!r}"
+    return "refused" if arrived is REFUSED else f"changed to {arrived!r}"
 
 
 def judge_delivery(value, unannotated, annotated):
@@ -116,7 +99,7 @@ def client(broker):
         yield client
 
 
-def pass_as_argument(broker, client, value, annotation, typed=False):
+def pass_as_argument(broker, client, value, annotation, typed=None):
     received = []
 
     def take(argument: annotation):
@@ -131,7 +114,7 @@ def pass_as_argument(broker, client, value, annotation, typed=False):
     return received[0]
 
 
-def run_returning_job(broker, client, value, annotation, typed=False):
+def run_returning_job(broker, client, value, annotation, typed=None):
     def give() -> annotation:
         return value
 
@@ -141,7 +124,7 @@ def run_returning_job(broker, client, value, annotation, typed=False):
     return job
 
 
-def pass_as_result(broker, client, value, annotation, typed=False):
+def pass_as_result(broker, client, value, annotation, typed=None):
     try:
         return run_returning_job(broker, client, value, annotation, typed).result(WAIT_S)
     except penstock.JobFailed:
@@ -149,19 +132,18 @@ def pass_as_result(broker, client, value, annotation, typed=False):
 
 
 @pytest.mark.parametrize("send", [pass_as_argument, pass_as_result])
-def test_values_arrive_in_tasks_as_the_table_says(broker, client, send):
+def test_values_arrive_in_tasks_as_promised(broker, client, send):
     def judge(value):
         unannotated = send(broker, client, value, Any)
         annotated = send(broker, client, value, type(value))
         typed = send(broker, client, value, type(value), typed=True)
-        if is_same(typed, value) and not is_same(annotated, value):
-            return "annotated, with `typed=True`"
+        assert is_same(typed, annotated)
         return judge_delivery(value, unannotated, annotated)
 
     check_column("Task", judge)
 
 
-def test_events_arrive_as_the_table_says(client):
+def test_events_arrive_as_promised(client):
     def judge(value):
         try:
             producer.send_json(value)
@@ -176,7 +158,7 @@ def test_events_arrive_as_the_table_says(client):
         check_column("Event", judge)
 
 
-def test_values_cross_an_executor_as_the_table_says():
+def test_values_cross_an_executor_as_promised():
     def judge(value):
         arrived = executor.submit(lambda argument: argument, value).result(WAIT_S)
         return "same" if is_same(arrived, value) else name_change(arrived, value)
@@ -185,7 +167,7 @@ def test_values_cross_an_executor_as_the_table_says():
         check_column("Executor", judge)
 
 
-def test_results_arrive_over_http_as_the_table_says(broker, client):
+def test_results_arrive_over_http_as_promised(broker, client):
     def judge(value):
         job = run_returning_job(broker, client, value, type(value))
         try:

@@ -68,7 +68,7 @@ def test_a_paused_schedule_of_an_earlier_release_stays_paused_when_it_is_added_a
 
 
 @pytest.mark.slow
-def test_a_waiting_command_shows_what_the_pool_says_about_its_decimals(desk):
+def test_a_decimal_gets_the_digits_of_the_command_line(desk):
     desk.write(
         "shop.py",
         """
@@ -84,9 +84,7 @@ def test_a_waiting_command_shows_what_the_pool_says_about_its_decimals(desk):
     )
     desk.pool("--tasks=shop", "--no-mpi")
 
-    def told(name, x):
-        return desk.penstock("job", "submit", desk.queue, f'{{"x": {x}}}', "--task", name, "--wait").stderr
-
-    assert "warning: task loose: x arrives as a plain value" in told("loose", '"1.10"')
-    assert "warning" not in told("typed", "1.10")
-    assert "may have lost digits" in told("typed", "12345678901234567.89")
+    for name in "loose", "typed":
+        for number in "1.10", "12345678901234567.89":
+            done = desk.penstock("job", "submit", desk.queue, f'{{"x": {number}}}', "--task", name, "--wait")
+            assert f"Decimal('{number}')" in done.stdout

@@ -82,14 +82,6 @@ def test_each_job_of_an_array_gets_the_class_that_was_passed_for_it(broker, clie
     assert [*(jobs if way == "map" else jobs.results())] == ["Point", "tuple", "Size"]
 
 
-def test_an_argument_with_both_counters_and_dictionaries_causes_a_warning(broker, client, caplog):
-    def count(parts: list[Counter[str]]):
-        return len(parts)
-
-    run(broker, client, count, [Counter(), Counter()])
-    assert not caplog.messages
-    run(broker, client, count, [Counter(), {}])
-    assert "parts has both Counter and plain values" in caplog.text
 
 
 def test_the_results_of_a_batch_task_keep_their_class(broker, client):
@@ -113,37 +105,27 @@ def test_a_named_tuple_with_a_large_array_keeps_its_class(broker, client):
     assert (result.weights.sum(), result.loss) == (300_000, 0.5)
 
 
-def test_a_reader_without_the_task_gets_the_plain_result_without_a_warning(broker, client, caplog):
-    def locate() -> Point:
-        return Point(1, 2)
-
-    result = client.job(run(broker, client, locate).id).result()
-    assert (type(result), caplog.messages) == (tuple, [])
 
 
-@pytest.mark.parametrize("cls", [dict, Counter])
-def test_a_field_of_a_result_has_the_class_that_the_task_gave_it(broker, client, caplog, cls):
+def test_a_field_of_a_result_keeps_its_class(broker, client):
     def report() -> Report:
-        return Report(cls(a=1))
+        return Report(Counter(a=1))
 
-    assert type(run(broker, client, report).result().words) is cls
-    assert any("arrives as a plain value" in message for message in caplog.messages) == (cls is dict)
+    assert type(run(broker, client, report).result().words) is Counter
 
 
-def test_a_value_stays_plain_with_a_warning_if_two_named_tuples_fit(broker, client, caplog):
+def test_a_result_keeps_its_class_if_two_named_tuples_fit(broker, client):
     def measure() -> Point | Size:
         return Size(3, 4)
 
-    assert type(run(broker, client, measure).result()) is tuple
-    assert "arrives as a plain value" in caplog.text
+    assert type(run(broker, client, measure).result()) is Size
 
 
-def test_a_class_that_cannot_be_restored_causes_a_warning(broker, client, caplog):
+def test_a_defaultdict_keeps_its_class(broker, client):
     def total(counts: defaultdict[str, int]):
         return type(counts).__name__
 
-    assert run(broker, client, total, defaultdict(int)).result() == "dict"
-    assert "counts arrives as a plain value, and not as defaultdict" in caplog.text
+    assert run(broker, client, total, defaultdict(int)).result() == "defaultdict"
 
 
 def test_the_computed_fields_of_a_nested_model_are_named_once(caplog):

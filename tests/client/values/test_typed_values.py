@@ -4,7 +4,7 @@ from __future__ import annotations  # noqa: TID251  # Users' modules may have an
 
 import enum
 import os
-from dataclasses import dataclass, field
+from dataclasses import asdict, dataclass, field
 from datetime import UTC, date, datetime
 from decimal import Decimal
 from pathlib import Path
@@ -106,6 +106,7 @@ SAME = [
     (Doubled, Doubled(4)), (Page[Order], Page([ORDER])), (Pair, Pair(ID, 2)), (list[Entry], [{"id": ID}]),
     (User, User(userName="ana", site=pydantic.HttpUrl("https://example.org"), joined=datetime.now(UTC))),
     (os.PathLike[str], Path("a")), (Order | numpy.ndarray, ORDER), (list[UUID], [ID] * 20), (UUID | str, "slug"),
+    (UUID | str, ID), (Page, Page([ID])),
 ]  # fmt: skip
 
 
@@ -131,19 +132,18 @@ def test_results_are_rebuilt_wherever_the_task_is_known_and_plain_elsewhere(brok
     found = [future.result(), *jobs.results(), jobs[0].result(), *(each.value for each in jobs.iter_outcomes())]
     assert found + [job.result() for job in client.as_completed(jobs.latest())] == [line] * 8
     plain = {"price": "2.50", "color": "red"}
-    assert (client.job(jobs[0].id).result(), jobs[0].describe().arguments) == (plain, {"value": plain})
+    assert (client.job(jobs[0].id).result(), jobs[0].describe().arguments) == (asdict(line), {"value": plain})
 
 
 @pytest.mark.parametrize(
-    ("annotation", "value"), [(Order, {"id": str(ID)}), (UUID, str(ID)), (Color, Color.RED), (list[Path], ["a"])]
+    ("annotation", "value"), [(Order, {"id": str(ID)}), (UUID, str(ID)), (Color, "red"), (list[Path], ["a"])]
 )
 def test_a_job_that_worked_before_gets_and_returns_what_it_did_before(broker, client, annotation, value):
     task, received = echo(annotation)
     job = task.submit(client, value)
     client.submit("q", {"value": value})
     broker.run_tasks("q", task)
-    plain = "red" if value is Color.RED else value
-    assert [(each, type(each)) for each in (*received, job.result())] == [(plain, type(plain))] * 3
+    assert [(each, type(each)) for each in (*received, job.result())] == [(value, type(value))] * 3
 
 
 @pytest.mark.parametrize(
@@ -152,8 +152,7 @@ def test_a_job_that_worked_before_gets_and_returns_what_it_did_before(broker, cl
         (Any, ORDER, "value is of type Order, and would arrive as dict"),
         (Order, Rush(ID), "value is of type Rush, and would arrive as Order"),
         (Order | Rush, Rush(ID), "of type Rush"),
-        (UUID | str, ID, "of type UUID, and would arrive as str"),
-        (Page, Page([ID]), r"value.items\[0\] is of type UUID"),
+        (Page, Page([ORDER]), r"value.items\[0\] is of type Order"),
         (Order, Order(7), "value.id is 7"),
         (Login, Login(password="secret"), "value.password would arrive with another value"),
     ],
@@ -182,7 +181,7 @@ def test_a_model_remembers_which_fields_were_set(broker, client):
         (Order, {"id": "x"}, "value.id is 'x'"),
         (Order, {"id": str(ID), "lins": []}, "has no field 'lins'"),
         (Order, {}, "missing 1 required"),
-        (User, {"userName": "too long"}, "userName: String should have at most 5"),
+        (User, {"userName": "too long"}, "value.userName is 'too long' (String should have at most 5"),
         (Decimal, "1,5", "value is '1,5'"),
         (Size, 9, "not a valid Size"),
     ],

@@ -73,16 +73,14 @@ def test_a_parent_without_a_task_name_belongs_to_the_only_task(broker, client):
 
 
 @pytest.mark.parametrize("has_changed", [False, True])
-@pytest.mark.parametrize(
-    ("annotation", "value", "plain"), [(Decimal, PRICE, "9.50"), (tuple[Size], (Size.SMALL,), (1,))]
-)
 @pytest.mark.slow
-def test_readers_without_the_right_task_are_told(broker, client, caplog, has_changed, annotation, value, plain):
+def test_readers_without_the_right_task_are_told(broker, client, caplog, has_changed):
+    annotation, value, plain = tuple[Line], (Line(PRICE),), ({"price": PRICE, "color": Color.RED},)
     task = returning(annotation, value)
     jobs = task.submit_many(client, [{}] * 2)
     broker.run_tasks("prices", task)
     returning(Line, None) if has_changed else _tasks_by_queue["prices"].clear()
-    assert [*jobs.to_pandas()["result"]] == [value] * 2
+    assert jobs.results() == [value] * 2
     assert not caplog.messages
     reopened = client.job_array(jobs.id)
     assert [*reopened.to_pandas()["result"]] == reopened.results() == [plain] * 2

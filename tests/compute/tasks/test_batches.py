@@ -182,8 +182,5 @@ def test_long_jobs_occupy_all_ranks_of_a_pool_with_several_queues(desk):
     assert desk.client.submit_many(desk.queue, [{}] * 9).results(60).count(1) >= 3
 
 
-@penstock.task(queue="ordered-arrays", ranks=2)
-def solve(comm, matrix):
-    return matrix
 
 

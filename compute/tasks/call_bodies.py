@@ -1,0 +1,171 @@
+"""Chooses the form in which a submitter sends the arguments of a call. `conversions.py` is the pool's side.
+
+Plain forms are preferred even where `pack` could carry the class, because the ids of reusable results are digests of
+them. Decision 73 has the order of the forms.
+"""
+
+import types
+from collections import deque
+from collections.abc import Collection, Container, Iterator, Mapping
+from contextlib import suppress
+from enum import Enum
+from functools import cached_property
+from itertools import product
+from pathlib import PurePath
+from typing import Any, Final, NamedTuple, cast
+
+from ...client.values.annotations import is_time_of_pandas
+from ...client.values.converter import ANY, Converter
+from ...client.values.plain_values import (
+    BUILT_INS,
+    COLLECTIONS,
+    EVERYTHING,
+    JSON,
+    NEWER_FORMS,
+    PACKED,
+    SCALARS,
+    TEXT,
+    Reading,
+    can_travel,
+    difference,
+    fields_of,
+    is_record,
+    to_plain,
+)
+from ...client.values.rebuilding import FEWEST_FIELDS, convert_checked
+from ...common.errors import InvalidArgument
+from ...protocol.digits import drop_digits
+from ...protocol.values import pack_plain
+from .built_in_values import simplify
+from .retry_later import blame_argument
+
+from .conversions import FROM_CALLER, NO_CLASSES, Arguments, Classes, Conversions
+
+_FORMS: Final = [*product((False, True), FEWEST_FIELDS)]  # The plain form first, and then the form with classes.
+
+
+class PreparedCall(NamedTuple):
+    """A call's `arguments` as its function will get them, and the `body` and the headers of its job."""
+
+    arguments: Arguments
+    body: Arguments
+    is_converted: bool = False
+    classes: Classes = NO_CLASSES
+
+
+class CallPreparer:
+    """Turns the calls of one task into jobs. Its methods raise InvalidArgument for a value that cannot be sent."""
+
+    def __init__(self, conversions: Conversions) -> None:
+        self._conversions = conversions
+        self._task = conversions.task
+        self._typed = conversions.typed
+
+    def prepare(self, passed: Arguments) -> PreparedCall:
+        """Return the job for the arguments that a Python caller has passed."""
+        if not (self._typed or self._conversions.rebuilt) and SCALARS.issuperset(map(type, passed.values())):
+            return PreparedCall(passed, passed)
+
+        arguments = self._conversions.simplify(passed)
+        if arguments is passed and not (self._conversions.rebuilt or self._conversions.restored):
+            self._refuse_records(arguments)
+            return PreparedCall(arguments, arguments)
+
+        # Turn plain input, such as a dictionary for a dataclass, into the annotated types.
+        received = self._conversions.rebuild(arguments, FROM_CALLER) if self._typed else arguments
+        if any(self._needs_conversion(name, value, arguments[name]) for name, value in passed.items()):
+            try:
+                return self._convert(received, ())
+            except InvalidArgument:
+                # The pool would change a value, for example a string that was passed for a `Decimal`. That is accepted
+                # only if the arguments cannot be sent as they are, and if the pool's value is equal.
+                if not can_travel(arguments):
+                    return self._convert(received, BUILT_INS)
+
+        self._refuse_records(arguments)
+        body = dict(arguments)
+        classes: dict[str, frozenset[str]] = {}
+        for name, value in arguments.items() if self._conversions.restored or self._typed else ():
+            body[name] = self._drop_classes(name, value, classes)
+        return PreparedCall(received, body, False, classes)
+
+    def _needs_conversion(self, name: str, value: Any, simplified: Any) -> bool:
+        if self._conversions.get_parameter(name) not in self._conversions.rebuilt:
+            return isinstance(value, PurePath) and simplified is not value  # Stored ids have TYPED for such a string.
+        return type(value) not in SCALARS and (is_record(type(value)) or not can_travel(value, pack_plain))
+
+    def _refuse_records(self, arguments: Arguments) -> None:
+        """Refuse a dataclass or model that would not be rebuilt, with a better hint than that of `pack`."""
+        for name, value in arguments.items():
+            if type(value) not in BUILT_INS and is_record(type(value)) and self._conversions.get_parameter(name) not in self._conversions.rebuilt:
+                convert_checked(value, ANY, f"{self._task}: {name}", [PACKED], _FORMS[-1:])
+
+    def _convert(self, arguments: Arguments, loose: Container[type]) -> PreparedCall:
+        """Return a job with the header TYPED. `loose` has the classes that the pool may change to annotated ones."""
+        self._refuse_records(arguments)
+        body = {}
+        classes: dict[str, frozenset[str]] = {}
+        for name, value in arguments.items():
+            parameter = self._conversions.get_parameter(name)
+            if (converter := self._conversions.rebuilt.get(parameter)) is None:
+                body[name] = self._drop_classes(name, value, classes)
+                continue
+
+            # Find the first reading with which the pool would get the same value back.
+            names = frozenset(cls.__name__ for cls in _find_classes(converter, value))
+            choices = [names | {NEWER_FORMS}, names] if converter.has_newer_form else [names]
+            readings = [PACKED._replace(classes=choice) for choice in choices if choice] + [PACKED]
+            body[name], reading = convert_checked(value, converter, f"{self._task}: {name}", readings, _FORMS, loose)
+            if reading.classes:
+                classes[parameter] = classes.get(parameter, frozenset()) | cast(frozenset[str], reading.classes)
+        return PreparedCall(arguments, body, True, classes)
+
+    def _drop_classes(self, name: str, value: Any, classes: dict[str, frozenset[str]]) -> Any:
+        """Return the plain form of a value if the pool would restore it, and add its classes to `classes`.
+
+        Otherwise return the value itself, which carries its classes.
+        """
+        parameter = self._conversions.get_parameter(name)
+        converter = self._conversions.converters.get(parameter, ANY)
+        lost_classes = _find_classes(converter, value)
+        # The arguments of `**kwargs` share their entry, so one of them could give its class to another.
+        if parameter != name or not (lost_classes or (self._typed and is_time_of_pandas(type(value)))):
+            return value
+
+        entry = {parameter: frozenset(cls.__name__ for cls in lost_classes)}
+        with suppress(InvalidArgument, RecursionError, TypeError, ValueError):
+            plain = {name: to_plain(value)}
+            arrived = self._conversions.rebuild(plain, FROM_CALLER, entry) if self._typed else self._conversions.restore(plain, entry)
+            if not difference(value, arrived[name], name):
+                classes |= entry
+                # Without `typed`, the plain value of an enum must not share the id of its member. The header still
+                # helps a pool that knows the enum under another name.
+                has_members = not self._typed and any(issubclass(cls, Enum) for cls in lost_classes)
+                return value if has_members else plain[name]
+        return value
+
+    def is_read_differently(self, arguments: Arguments, is_text: bool) -> bool:
+        """Return whether the pool converts these plain arguments in a way in which 0.10.0 has not."""
+        if not (self._conversions.for_text if is_text else self._typed):
+            return False
+        with suppress(InvalidArgument):
+            before = self._conversions.rebuild(arguments, JSON) if self._typed else arguments
+            now = self._conversions.from_text(arguments) if is_text else self._conversions.rebuild(arguments, FROM_CALLER)
+            return [*_iter_classes(before)] != [*_iter_classes(now)]
+        return True
+
+
+def _find_classes(converter: Converter, value: Any) -> frozenset[type]:
+    """Return the classes that can be restored, and that both the annotation and the value have."""
+    with suppress(RecursionError):  # A value that contains itself is refused when it is packed.
+        if converter.named_classes:
+            return converter.named_classes.intersection(_iter_classes(value))
+    return frozenset()
+
+
+def _iter_classes(value: Any) -> Iterator[type]:
+    yield type(value)
+    parts = fields_of(value) if is_record(type(value)) else value
+    if isinstance(parts, (dict, deque, *COLLECTIONS)):
+        for part in [*parts, *parts.values()] if isinstance(parts, dict) else parts:
+            yield from [type(part)] if type(part) in SCALARS else _iter_classes(part)
