@@ -26,14 +26,13 @@ from ..connection.sync_methods import SyncMethods
 from ..connection.traced_steps import Pack, trace_steps
 from ..jobs.inputs import check_broker
 from ..jobs.spec import JobSpec, TaskLike, check_job_names, job_for, with_context
-from ..types.headers import without_origin
 from ..jobs.submit import with_queue
 from ..jobs.support import TRANSACTION
 from ..messages.ack_batcher import merge_adjacent
 from ..messages.message import pack_result
 from ..messages.transacted import TransactedMessages
 from ..session.request import Request
-from ..types.headers import Header
+from ..types.headers import Header, without_origin
 from ..types.message_options import JobOptions
 from .rows import Leased, Locked, Row, check_key, check_table, get_rows, lease_of, pack_row
 

@@ -155,6 +155,10 @@ class Converter:
         return any(part.is_subclass(Decimal) for part in self._walk())
 
     @cached_property
+    def has_enums(self) -> bool:
+        return any(part.is_subclass(Enum) or (part.options and part.needs_rebuilding) for part in self._walk())
+
+    @cached_property
     def has_newer_form(self) -> bool:
         return any(part.is_newer_form for part in self._walk())
 

@@ -121,13 +121,14 @@ def to_plain(value: Any, fields: Fields = "all", keeps_classes: bool = False) ->
     if isinstance(value, dict):
         pairs = [(to_plain(key, keeps_classes=keeps_classes), convert(item)) for key, item in value.items()]
         return refill(value if keeps_classes else {}, pairs)
-    if not isinstance(value, (*COLLECTIONS, deque) if keeps_classes else COLLECTIONS):
+    if not isinstance(value, (*COLLECTIONS, deque)):
         return value
 
     items = [*map(convert, value)]
     # A set of dataclasses becomes a list, since dictionaries cannot be hashed.
     with suppress(TypeError):
-        if keeps_classes or (isinstance(value, set | frozenset) and SCALARS.issuperset(map(type, items))):
+        is_plain_set = isinstance(value, set | frozenset) and SCALARS.issuperset(map(type, items))
+        if keeps_classes or is_plain_set or isinstance(value, deque):
             return refill(value, items)
     return tuple(items) if isinstance(value, tuple) else items
 

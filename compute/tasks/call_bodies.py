@@ -4,12 +4,10 @@ Plain forms are preferred even where `pack` could carry the class, because the i
 them. Decision 73 has the order of the forms.
 """
 
-import types
 from collections import deque
-from collections.abc import Collection, Container, Iterator, Mapping
+from collections.abc import Container, Iterator
 from contextlib import suppress
 from enum import Enum
-from functools import cached_property
 from itertools import product
 from pathlib import PurePath
 from typing import Any, Final, NamedTuple, cast
@@ -19,13 +17,10 @@ from ...client.values.converter import ANY, Converter
 from ...client.values.plain_values import (
     BUILT_INS,
     COLLECTIONS,
-    EVERYTHING,
     JSON,
     NEWER_FORMS,
     PACKED,
     SCALARS,
-    TEXT,
-    Reading,
     can_travel,
     difference,
     fields_of,
@@ -34,11 +29,7 @@ from ...client.values.plain_values import (
 )
 from ...client.values.rebuilding import FEWEST_FIELDS, convert_checked
 from ...common.errors import InvalidArgument
-from ...protocol.digits import drop_digits
 from ...protocol.values import pack_plain
-from .built_in_values import simplify
-from .retry_later import blame_argument
-
 from .conversions import FROM_CALLER, NO_CLASSES, Arguments, Classes, Conversions
 
 _FORMS: Final = [*product((False, True), FEWEST_FIELDS)]  # The plain form first, and then the form with classes.
@@ -97,7 +88,11 @@ class CallPreparer:
     def _refuse_records(self, arguments: Arguments) -> None:
         """Refuse a dataclass or model that would not be rebuilt, with a better hint than that of `pack`."""
         for name, value in arguments.items():
-            if type(value) not in BUILT_INS and is_record(type(value)) and self._conversions.get_parameter(name) not in self._conversions.rebuilt:
+            if (
+                type(value) not in BUILT_INS
+                and is_record(type(value))
+                and self._conversions.get_parameter(name) not in self._conversions.rebuilt
+            ):
                 convert_checked(value, ANY, f"{self._task}: {name}", [PACKED], _FORMS[-1:])
 
     def _convert(self, arguments: Arguments, loose: Container[type]) -> PreparedCall:
@@ -135,7 +130,11 @@ class CallPreparer:
         entry = {parameter: frozenset(cls.__name__ for cls in lost_classes)}
         with suppress(InvalidArgument, RecursionError, TypeError, ValueError):
             plain = {name: to_plain(value)}
-            arrived = self._conversions.rebuild(plain, FROM_CALLER, entry) if self._typed else self._conversions.restore(plain, entry)
+            arrived = (
+                self._conversions.rebuild(plain, FROM_CALLER, entry)
+                if self._typed
+                else self._conversions.restore(plain, entry)
+            )
             if not difference(value, arrived[name], name):
                 classes |= entry
                 # Without `typed`, the plain value of an enum must not share the id of its member. The header still
@@ -150,7 +149,9 @@ class CallPreparer:
             return False
         with suppress(InvalidArgument):
             before = self._conversions.rebuild(arguments, JSON) if self._typed else arguments
-            now = self._conversions.from_text(arguments) if is_text else self._conversions.rebuild(arguments, FROM_CALLER)
+            now = (
+                self._conversions.from_text(arguments) if is_text else self._conversions.rebuild(arguments, FROM_CALLER)
+            )
             return [*_iter_classes(before)] != [*_iter_classes(now)]
         return True
 

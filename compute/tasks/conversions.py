@@ -6,36 +6,21 @@ CLASSES lets the pool *restore* its class. A `Reading` says how the pool reads a
 """
 
 import types
-from collections import deque
-from collections.abc import Collection, Container, Iterator, Mapping
+from collections.abc import Collection, Container, Mapping
 from contextlib import suppress
-from enum import Enum
 from functools import cached_property
-from itertools import product
-from pathlib import PurePath
-from typing import Any, Final, NamedTuple, cast
+from typing import Any, Final
 
-from ...client.values.annotations import is_time_of_pandas
 from ...client.values.converter import ANY, Converter
 from ...client.values.plain_values import (
-    BUILT_INS,
-    COLLECTIONS,
     EVERYTHING,
     JSON,
-    NEWER_FORMS,
     PACKED,
     SCALARS,
     TEXT,
     Reading,
-    can_travel,
-    difference,
-    fields_of,
-    is_record,
-    to_plain,
 )
-from ...client.values.rebuilding import FEWEST_FIELDS, convert_checked
 from ...common.errors import InvalidArgument
-from ...protocol.values import pack_plain
 from .built_in_values import simplify
 from .retry_later import blame_argument
 
@@ -148,5 +133,3 @@ class Conversions:
         except InvalidArgument as error:
             blame_argument(error, name)
             raise
-
-

@@ -7,6 +7,7 @@ has the mark that `protocol/values.py` describes, which is a msgpack header that
 A result in plain form has lost classes such as `Counter`. It gets them back wherever it fits the annotation.
 """
 
+from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable
 from contextlib import suppress
 from decimal import Decimal
@@ -14,7 +15,7 @@ from enum import Enum
 from typing import Any, Final
 
 from ...client.values.converter import Converter
-from ...client.values.plain_values import BUILT_INS, EVERYTHING, JSON, NEWER_FORMS, PACKED, merge_parts
+from ...client.values.plain_values import BUILT_INS, EVERYTHING, JSON, NEWER_FORMS, PACKED, can_travel, merge_parts
 from ...client.values.rebuilding import convert_checked
 from ...common.errors import InvalidArgument
 from ...protocol import values
@@ -65,8 +66,8 @@ class Decoder:
         plain = values.unpack_marked(data)
         is_converted = values.is_marked(data)
         # A value that could have a mark but has none was returned as it is. Only `typed` rebuilds it.
-        is_plain = not is_converted and _can_be_marked(plain)
-        if is_plain and not self._is_typed:
+        is_plain = not is_converted and _can_be_marked(plain, data)
+        if is_plain and not self._is_typed and not (returns.has_enums and _has_lost_class(plain, data, values.pack)):
             return _restore(returns, plain, data)
 
         pack = values.pack_marked if is_converted else values.pack
@@ -86,8 +87,7 @@ class Decoder:
         """Return a result with its decimals and enums, or with all its types if `is_whole` is true."""
         # `merge_parts` takes the decimals and enums from the rebuilt value, and all other parts from the plain value.
         value = self(data) if is_whole else merge_parts(values.unpack(data), self(data), _pick_decimal_or_enum)
-        has_enums = self.returns is not None and any(issubclass(cls, Enum) for cls in self.returns.named_classes)
-        if has_enums and self.returns is not None and not self._is_typed and not values.is_marked(data):
+        if self.returns is not None and self.returns.has_enums and not self._is_typed and not values.is_marked(data):
             # A `StrEnum` or `IntEnum` in plain form has no mark. A result that does not fit was returned as it is.
             with suppress(InvalidArgument):
                 return merge_parts(value, self.returns.rebuild(value, "", PACKED), _pick_equal_enum)
@@ -137,7 +137,12 @@ def _pick_equal_enum(plain: Any, value: Any) -> Any:
     return value if isinstance(value, Enum) and value == plain else plain
 
 
-def _can_be_marked(plain: Any) -> bool:
+def _can_be_marked(plain: Any, data: bytes) -> bool:
+    """Return whether this result would have a mark if it had been converted."""
+    if isinstance(plain, tuple | set | frozenset | deque | Counter | OrderedDict | defaultdict):
+        # Early releases have marked none of these, but they could not have written a value with a class either.
+        has_class = type(plain) not in BUILT_INS or not can_travel(plain, values.pack_plain)
+        return has_class and len(data) < _UNMARKABLE_LENGTH
     if type(plain) is int:
         return -(1 << 31) <= plain < 1 << 63
     # A string's length is in characters, each of which takes up to 4 bytes.

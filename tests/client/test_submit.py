@@ -206,7 +206,9 @@ def test_a_job_carries_its_options(client: penstock.Client, book: Queue) -> None
     properties = {"priority": 3, "delay_ms": 5000, "ids": ["a"], "max_failures": 2}
     assert args == {"queue": "work", "count": 1, "jobs": True, **properties}
     assert bodies == [values.pack({"x": 1})]
-    assert headers == [{"h": 1, "penstock-key": "k", "penstock-task": "t", "penstock-time-limit-ms": 60_000, **FROM_PYTHON}]
+    assert headers == [
+        {"h": 1, "penstock-key": "k", "penstock-task": "t", "penstock-time-limit-ms": 60_000, **FROM_PYTHON}
+    ]
 
 
 def test_a_plain_job_carries_nothing_but_that_it_is_one_from_python(client: penstock.Client, book: Queue) -> None:

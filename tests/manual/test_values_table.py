@@ -3,7 +3,7 @@
 import dataclasses
 import enum
 from collections import Counter, OrderedDict
-from datetime import UTC, date, datetime, time, timedelta, timezone
+from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from pathlib import Path
 from typing import Any, NamedTuple

@@ -82,8 +82,6 @@ def test_each_job_of_an_array_gets_the_class_that_was_passed_for_it(broker, clie
     assert [*(jobs if way == "map" else jobs.results())] == ["Point", "tuple", "Size"]
 
 
-
-
 def test_the_results_of_a_batch_task_keep_their_class(broker, client):
     @task(queue="counts", name="counts", batch=True)
     def count(jobs) -> list[Counter[str]]:
@@ -103,8 +101,6 @@ def test_a_named_tuple_with_a_large_array_keeps_its_class(broker, client):
 
     (result,) = run(broker, client, fit, 300_000).result()
     assert (result.weights.sum(), result.loss) == (300_000, 0.5)
-
-
 
 
 def test_a_field_of_a_result_keeps_its_class(broker, client):

@@ -1,7 +1,5 @@
 """Which jobs share a call of a batch task: its limit, tenants, slow neighbours and jobs that have failed."""
 
-import logging
-import math
 from itertools import groupby
 from random import Random
 
@@ -9,7 +7,6 @@ import numpy as np
 import pytest
 
 import penstock
-from penstock.common.warnings import warn_once
 from penstock.compute.protocol.shares import deal, share_of
 from penstock.testing import Broker
 
@@ -180,7 +177,3 @@ def test_long_jobs_occupy_all_ranks_of_a_pool_with_several_queues(desk):
     write_task(desk, "mpi", "batch=True", "time.sleep(0.5)", "return [comm.rank] * len(jobs)" + other)
     desk.pool("--ranks=2", "--tasks=model", queue=False)
     assert desk.client.submit_many(desk.queue, [{}] * 9).results(60).count(1) >= 3
-
-
-
-
