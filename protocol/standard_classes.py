@@ -255,3 +255,4 @@ _REBUILDERS: Final[dict[str, Callable[..., Any]]] = {
     "pandas.Timedelta": _rebuild_timedelta,
     "pandas.offset": _rebuild_offset,
 }
+NAMES: Final = tuple(_REBUILDERS)

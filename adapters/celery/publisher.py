@@ -64,7 +64,7 @@ class Publisher:
         if receipt is None:
             # Send nothing while the broker is known to be down, or the task would arrive after the caller gave up.
             await_broker(self._client, timeout_s)
-            receipt = producer_of(self._client, queue).send(values.pack(message), **options)
+            receipt = producer_of(self._client, queue).send(values.pack_plain(message), **options)
 
         self._unconfirmed.append(Sent(receipt, queue, message, options))
         # Unless the confirmation can wait for the end of the group, confirm the earlier tasks, and then this task.

@@ -158,7 +158,7 @@ def _find_or_submit(
 
 def _digest_call(fingerprint: Fingerprint, spec: JobSpec, body: bytes, digits: str) -> ArgumentDigest:
     """Return the digest of a call. It includes the number of positional arguments if a wrapper may depend on it."""
-    arguments = values.unpack(body)
+    arguments = values.to_keywords(values.unpack(body))
     form = _conversion_key(spec, body) + _reading_key(spec, arguments, digits)
     parameters = spec.source._parameters
     if parameters is not None and parameters.sees_form:

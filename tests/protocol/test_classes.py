@@ -21,6 +21,7 @@ import pytest
 from penstock.common.errors import InvalidArgument, ProtocolError
 from penstock.protocol import standard_classes, values
 from penstock.protocol.named_classes import keep_unknown_classes
+from penstock.protocol.plain_bytes import strip_classes
 from penstock.protocol.values import WITH_CLASS, MarkedKey, pack, pack_plain, unpack
 
 BERLIN = ZoneInfo("Europe/Berlin")
@@ -120,6 +121,17 @@ def test_the_plain_form_has_no_classes():
     assert values.pack_small_plain(sent) == [*map(pack, plain)]
     with pytest.raises(InvalidArgument, match="Decimal cannot be packed"):
         pack_plain(Decimal(1))
+
+
+def test_the_classes_can_be_stripped_from_the_bytes():
+    same = [Speed.EXPRESS, Point(numpy.int8(1), {Speed.EXPRESS}), Counter("a"), time(9, tzinfo=BERLIN), RECORDS]
+    same += [datetime(2030, 1, 1, tzinfo=BERLIN), numpy.ones((2, 3), order="F"), {Point(1, 2): bytearray(b"a")}]
+    assert strip_classes(pack(same)) == pack_plain(same)
+    assert strip_classes(pack((Decimal("1.10"), Planet.EARTH, deque([Path("a")])))) == pack(
+        ("1.10", (5.97, 6.37), ["a"])
+    )
+    with pytest.raises(ProtocolError):
+        strip_classes(pack(same)[:-1])
 
 
 def test_marked_keys_are_restored_inside_a_container_with_a_class():
@@ -262,6 +274,9 @@ def test_the_times_of_pandas_keep_their_nanoseconds_units_and_zones(monkeypatch)
     for sent in second_hour, day, pandas.Timestamp.min, pandas.Timestamp.max, hour, pandas.Timedelta(-1):
         arrived = unpack(pack(sent))
         assert (describe(arrived), arrived.unit, arrived.asm8) == (describe(sent), sent.unit, sent.asm8)
+
+    assert strip_classes(pack([day, hour])) == pack_plain([day, hour])
+    assert unpack(strip_classes(pack(second_hour))) == second_hour
 
     monkeypatch.setattr(standard_classes, "_find_pandas", lambda: None)
     assert repr(unpack(pack([day, hour]))) == repr([datetime(2030, 1, 31), timedelta(hours=1)])

@@ -71,7 +71,7 @@ def test_a_search_finds_a_number_that_carries_its_class(client):
     assert [row.id for row in client.jobs("searched", text="0.25")] == [job.id]
 
 
-def test_a_consumer_gives_plain_results_to_a_client_in_another_language(client):
+def test_a_consumer_gives_plain_results_to_a_client_in_another_language(client, web):
     client.create_queue("completed")
     own = client.submit("completed", {})
     client.producer("completed").send(msgpack.packb({})).wait()
@@ -82,3 +82,5 @@ def test_a_consumer_gives_plain_results_to_a_client_in_another_language(client):
     foreign = client.job("completed/1")
     assert (repr(own.result(30)), repr(foreign.result(30))) == ("Counter({'a': 1})", "{'a': 1}")
     assert msgpack.unpackb(foreign.outcome.data) == {"a": 1}
+    response = web.get(f"/v1/jobs/{own.id}/result", headers={"Accept": "application/msgpack"})
+    assert msgpack.unpackb(response.content) == {"a": 1}

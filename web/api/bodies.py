@@ -10,14 +10,16 @@ from hashlib import sha256
 from typing import Annotated, Any, Final
 
 import msgpack
-from fastapi import Depends, Header, Request
+from fastapi import Depends, Header, Request, Response
 
 from ...client.messages.message import BaseMessage
 from ...client.types.headers import TRACE, TRACE_STATE, trace_id
 from ...common.errors import ProtocolError, TooLarge
 from ...protocol import values
 from ...protocol.digits import parse_exactly
+from ...protocol.plain_bytes import strip_classes
 from ..errors import Malformed
+from ..plain import run_conversion
 
 JSON: Final = "application/json"
 LINES: Final = "application/x-ndjson"
@@ -67,6 +69,11 @@ async def read_value(request: Request, loads: Callable[[bytes], Any] = json.load
     except (ValueError, RecursionError, ProtocolError) as error:
         name = "msgpack" if is_packed else "JSON"
         raise Malformed(f"the body is not valid {name}: {error}", f"send JSON, or {MSGPACK}") from error
+
+
+async def make_packed_response(data: bytes | None) -> Response:
+    """Return a result as msgpack, in the plain form that clients in all languages can read."""
+    return Response(await run_conversion(len(data or b""), lambda: strip_classes(data or b"")), media_type=MSGPACK)
 
 
 def check_result_size(data: bytes) -> None:

@@ -18,7 +18,16 @@ from ..call_job import CallJob
 from ..errors import Malformed
 from ..plain import json_text, run_conversion
 from .answers import ERRORS, Api
-from .bodies import JSON, MSGPACK, VALUE_BODY, accepts, check_result_size, get_trace_headers, read_arguments
+from .bodies import (
+    JSON,
+    MSGPACK,
+    VALUE_BODY,
+    accepts,
+    check_result_size,
+    get_trace_headers,
+    make_packed_response,
+    read_arguments,
+)
 from .jobs import JOB_OPTIONS
 from .kinds import WAIT_MAX_MS, QueryOptions, QueueName
 
@@ -126,7 +135,7 @@ async def _build_response(outcome: JobOutcome, request: Request) -> Response:
         problem = "failed" if outcome.status == JobStatus.DEAD else "has no result"
         raise JobFailed(f"job {outcome.id} {problem}", f"`penstock job show {outcome.id}` shows why")
     if accepts(request, MSGPACK):
-        return Response(outcome.data, media_type=MSGPACK)
+        return await make_packed_response(outcome.data)
 
     data = outcome.data or b""
     try:

@@ -32,6 +32,15 @@ def test_a_shared_executor_keeps_the_classes(broker, pickled, chunksize):
         assert repr([*results]) == repr([*map(echo, VALUES)])
 
 
+def test_the_arguments_of_a_job_may_be_any_dictionary_with_any_strings_as_names(broker):
+    task = penstock.task(queue="q")(echo)
+    client = broker.connect()
+    client.create_queue("q")
+    jobs = client.submit_many("q", [defaultdict(int, value=1), {numpy.str_("value"): 2}])
+    broker.run_tasks("q", task)
+    assert jobs.results(30) == [("1", 1), ("2", 2)]
+
+
 SHIPPING = """
 import enum
 
