@@ -87,7 +87,7 @@ class ClassFinder:
 
         key = (tuple(fields), *class_name)
         if key not in self._classes:
-            self._classes[key] = _find_class(class_name, tuple, partial(_has_fields, key[0]))
+            self._classes[key] = _find_class(class_name, tuple, partial(_has_fields, tuple(fields)))
         cls = self._classes[key]
         return None if cls is None else tuple.__new__(cls, items)
 

@@ -107,7 +107,7 @@ def _split_moment(moment: datetime | time) -> Parts | None:
     return [type(moment).__name__, moment.isoformat(), moment.fold, zone]
 
 
-def _rebuild_moment(cls: type[datetime | time], string: str, fold: int, zone: list[str] | None) -> datetime | time:
+def _rebuild_moment(cls: Any, string: str, fold: int, zone: list[str] | None) -> Any:
     moment = cls.fromisoformat(string).replace(fold=fold)
     return moment if zone is None else attach_zone(moment, *zone)
 
@@ -190,7 +190,7 @@ def _split_offset(offset: Any) -> Parts:
         arguments["holidays"] = sys.modules["numpy"].array(offset.holidays, "M8[D]")
 
     name = type(offset).__name__
-    parts = [name, offset.n, offset.normalize, arguments]
+    parts: Parts = [name, offset.n, offset.normalize, arguments]
     is_of_pandas = getattr(sys.modules["pandas"].offsets, name, None) is type(offset)
     if not is_of_pandas or _rebuild_offset(*parts) != offset:
         raise InvalidArgument(

@@ -70,7 +70,7 @@ def _attach_pytz_zone[Moment: (datetime, time)](moment: Moment, name: str) -> Mo
     Arithmetic never changes that offset. So the time stays as it is if pytz or its object for the offset is missing.
     """
     try:
-        zone = import_module("pytz").timezone(name)
+        zone: Any = import_module("pytz").timezone(name)
     except ModuleNotFoundError:
         return moment
 

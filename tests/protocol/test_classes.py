@@ -101,7 +101,8 @@ def test_keys_and_the_items_of_sets_arrive_as_themselves(value):
 def test_an_array_keeps_its_fortran_order(rows):
     matrix = numpy.asfortranarray(numpy.arange(rows * 3.0).reshape(rows, 3))
     for arrived in unpack(pack(matrix)), unpack(pack({"a": (matrix,)}))["a"][0]:
-        assert arrived.flags.fnc and arrived.flags.writeable
+        assert arrived.flags.fnc
+        assert arrived.flags.writeable
         assert arrived.tobytes("A") == matrix.tobytes("A")
     assert pack_plain(matrix) == pack(numpy.ascontiguousarray(matrix))
 

@@ -61,7 +61,8 @@ def test_the_console_offers_json_for_editing_only_if_that_loses_no_class(client,
     row_page = web.get("/tables/edited/row?id=a").text
     job_page = web.get(f"/jobs/{client.submit('copied', value).id}").text
     for page in row_page, job_page:
-        assert "fast" in page and "ExtType" not in page
+        assert "fast" in page
+        assert "ExtType" not in page
         assert ("<textarea" in page) == is_editable
 
 
