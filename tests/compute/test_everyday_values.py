@@ -116,6 +116,6 @@ def test_a_time_that_python_cannot_hold_has_no_plain_form(value):
 
 def test_a_reader_drops_a_stored_frequency_that_it_cannot_rebuild(monkeypatch):
     series = pandas.Series(1, pandas.date_range("2030-01-01", periods=3, freq=pandas.DateOffset(months=2)))
-    monkeypatch.setattr(arrays, "_name_frequency", lambda index: index.freqstr)  # That is what 0.8.0 stored.
+    monkeypatch.setattr(arrays, "_pack_frequency", lambda index, _: index.freqstr)  # That is what 0.8.0 stored.
     arrived = values.unpack(values.pack(series))
     assert (arrived.index.tolist(), arrived.index.freq) == (series.index.tolist(), None)
