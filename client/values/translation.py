@@ -9,7 +9,7 @@ import dataclasses
 import json
 import os
 import typing
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Callable
 from contextlib import suppress
 from datetime import datetime, timedelta
@@ -29,6 +29,7 @@ from .converter import ANY, DICT_SUBCLASSES, MAPPINGS, SEQUENCES, SETS, TIMES, C
 from .plain_values import (
     BUILT_INS,
     COLLECTIONS,
+    EVERYTHING,
     NEWER_FORMS,
     Reading,
     fields_of,
@@ -81,22 +82,25 @@ def _explain(error: Any, label: str, converter: Converter) -> InvalidArgument:
     return InvalidArgument(f"{label}{path} {text}", hint)
 
 
-def _read(converter: Converter, reading: Reading, plain: Any) -> Any:
-    """Convert a value or one of its parts. Raises `MismatchError` or pydantic's `ValidationError`."""
+def _read(converter: Converter, reading: Reading, plain: Any, is_member: bool = False) -> Any:
+    """Convert a value or one of its parts. Raises `MismatchError` or pydantic's `ValidationError`.
+
+    A newer form leaves a Python caller's value alone if it does not fit, unless it `is_member` of a union.
+    """
     if type(plain) in converter.kept_types:
         return plain
     if reading.has_digits and not converter.has_decimals:
-        return _read(converter, reading._replace(has_digits=False), drop_digits(plain))
+        return _read(converter, reading._replace(has_digits=False), drop_digits(plain), is_member)
     is_lenient = converter.is_newer_form and not reading.is_written
-    if is_lenient and not (reading.is_json or NEWER_FORMS in reading.classes):
-        return converter.restore(plain, reading.classes)
 
     try:
+        if is_lenient and not (reading.is_json or NEWER_FORMS in reading.classes):
+            raise MismatchError(converter, plain)
         if (reader := converter.readers.get(reading)) is None:
             reader = converter.readers[reading] = partial(_choose_reader(converter), converter, reading)
         return reader(plain)
     except (TypeError, ValueError, ArithmeticError) as error:
-        if is_lenient:
+        if is_lenient and not is_member:
             return converter.restore(plain, reading.classes)
         if isinstance(error, MismatchError) or hasattr(error, "errors"):
             raise
@@ -188,7 +192,8 @@ def _read_mapping(converter: Converter, reading: Reading, plain: Any) -> Any:
     if not isinstance(plain, dict):
         return _read_other(converter, reading, plain)
     is_subclass = cls in DICT_SUBCLASSES
-    if is_subclass and type(plain) is dict and not (reading.is_written or cls.__name__ in reading.classes):
+    is_requested = reading.is_written or (cls is not defaultdict and cls.__name__ in reading.classes)
+    if is_subclass and type(plain) is dict and not is_requested:
         return converter.restore(plain, reading.classes)  # A Python caller has passed a plain dictionary.
 
     key_types, item_types = converter.get_argument(0).kept_types, converter.get_argument(1).kept_types
@@ -199,6 +204,9 @@ def _read_mapping(converter: Converter, reading: Reading, plain: Any) -> Any:
         except ValueError:  # The items of a `Counter` from Python have never been checked.
             if reading.is_written or not is_subclass:
                 raise
+    if cls is defaultdict and type(plain) is dict:
+        item_class = converter.get_argument(1).cls
+        return defaultdict(item_class if item_class in BUILT_INS else None, items)
     return refill(cls() if is_subclass and type(plain) is dict else plain, items.items())
 
 
@@ -352,13 +360,19 @@ def _read_union(converter: Converter, reading: Reading, plain: Any) -> Any:
             return record
         members = [member for member in members if member not in records]
 
+    subclasses = {member.cls for member in members if member.cls in DICT_SUBCLASSES}
+    if sum(cls.__name__ in reading.classes for cls in subclasses) > 1:  # A wrong choice is worse than a dictionary.
+        reading = reading._replace(classes=(NEWER_FORMS,) if NEWER_FORMS in reading.classes else ())
+
     for member in sorted(members, key=partial(_rank, reading, plain)):
         with suppress(ValueError):
-            value = _read(member, reading, plain)
+            value = _read(member, reading, plain, is_member=True)
             # A member such as an unknown class accepts every value, but must not take that of another member.
             if value is not plain or member.check is not None or member.is_instance(value) or member.has_shape(value):
                 return value
-    is_tolerated = not reading.is_json and any(member.cls in TIMES or member.is_newer_form for member in members)
+    if not reading.is_written and any(member.is_newer_form for member in members):
+        return converter.restore(plain, reading.classes)
+    is_tolerated = not reading.is_json and any(member.cls in TIMES for member in members)
     if is_tolerated or (not reading.is_event and any(_is_unknown_class(member) for member in members)):
         return plain
     raise MismatchError(converter, plain, "; ".join(reasons))
@@ -372,7 +386,8 @@ def _rank(reading: Reading, plain: Any, member: Converter) -> tuple[bool, ...]:
     """Return the sort key of a union's member. Plain members come first, so a string stays one for `UUID | str`."""
     cls = member.cls
     is_own_class = type(plain) is cls and cls.__module__ != "builtins"
-    is_named = any(lost.__name__ in reading.classes for lost in member.lost_classes) and member.has_shape(plain)
+    names = () if reading.classes is EVERYTHING else reading.classes
+    is_named = any(lost.__name__ in names for lost in member.lost_classes) and member.has_shape(plain)
     is_unlikely = (
         (cls is timedelta and type(plain) is str and (reading.is_event or not reading.is_json))
         or (cls in COLLECTIONS and type(plain) is not cls)

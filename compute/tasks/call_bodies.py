@@ -29,7 +29,7 @@ from ...client.values.plain_values import (
 )
 from ...client.values.rebuilding import FEWEST_FIELDS, convert_checked
 from ...common.errors import InvalidArgument
-from ...protocol.values import pack_plain
+from ...protocol.values import pack_plain, unpack
 from .conversions import FROM_CALLER, NO_CLASSES, Arguments, Classes, Conversions
 
 _FORMS: Final = [*product((False, True), FEWEST_FIELDS)]  # The plain form first, and then the form with classes.
@@ -128,20 +128,23 @@ class CallPreparer:
             return value
 
         entry = {parameter: frozenset(cls.__name__ for cls in lost_classes)}
-        with suppress(InvalidArgument, RecursionError, TypeError, ValueError):
-            plain = {name: to_plain(value)}
-            arrived = (
-                self._conversions.rebuild(plain, FROM_CALLER, entry)
-                if self._typed
-                else self._conversions.restore(plain, entry)
-            )
-            if not difference(value, arrived[name], name):
-                classes |= entry
-                # Without `typed`, the plain value of an enum must not share the id of its member. The header still
-                # helps a pool that knows the enum under another name.
-                has_members = not self._typed and any(issubclass(cls, Enum) for cls in lost_classes)
-                return value if has_members else plain[name]
+        # `to_plain` turns some sets into lists, whereas packing copies arrays, which then cannot be compared.
+        for convert in _repack, to_plain:
+            with suppress(InvalidArgument, RecursionError, TypeError, ValueError):
+                plain = convert(value)
+                if not difference(value, self._read_unconverted({name: plain}, entry)[name], name):
+                    classes |= entry
+                    # Without `typed`, the plain value of an enum must not share the id of its member. The header still
+                    # helps a pool that knows the enum under another name.
+                    has_members = not self._typed and any(issubclass(cls, Enum) for cls in lost_classes)
+                    return value if has_members else plain
         return value
+
+    def _read_unconverted(self, arguments: Arguments, classes: Classes) -> Arguments:
+        """Return what a pool makes of the arguments of a job without the header TYPED."""
+        if self._typed:
+            return self._conversions.rebuild(arguments, FROM_CALLER, classes)
+        return self._conversions.restore(arguments, classes)
 
     def is_read_differently(self, arguments: Arguments, is_text: bool) -> bool:
         """Return whether the pool converts these plain arguments in a way in which 0.10.0 has not."""
@@ -154,6 +157,10 @@ class CallPreparer:
             )
             return [*_iter_classes(before)] != [*_iter_classes(now)]
         return True
+
+
+def _repack(value: Any) -> Any:
+    return unpack(pack_plain(value))
 
 
 def _find_classes(converter: Converter, value: Any) -> frozenset[type]:

@@ -24,7 +24,6 @@ from .signature import Signature
 # msgpack always uses its longest header for values of this length, so they cannot be marked as converted.
 _UNMARKABLE_LENGTH: Final = 1 << 16
 _WITH_CLASSES: Final = PACKED._replace(classes=EVERYTHING)
-_WITHOUT_CLASSES: Final = PACKED._replace(classes=frozenset({NEWER_FORMS}))
 _ERROR_LABEL: Final = "the result"
 
 
@@ -33,7 +32,7 @@ def pack_converted(result: Any, converter: Converter, is_plain: bool) -> bytes:
 
     With `is_plain`, all other classes are converted too, for a reader that knows only plain forms.
     """
-    readings = [_WITHOUT_CLASSES if converter.has_choice else _WITH_CLASSES]
+    readings = [_WITH_CLASSES]
     if is_plain:
         plain, _ = convert_checked(result, converter, _ERROR_LABEL, readings, [(False, "all")], EVERYTHING)
         return values.pack_marked(plain, values.pack_plain)
@@ -71,8 +70,12 @@ class Decoder:
             return _restore(returns, plain, data)
 
         pack = values.pack_marked if is_converted else values.pack
-        has_classes = returns.named_classes and (not returns.has_choice or _has_lost_class(plain, data, pack))
-        reading = _WITH_CLASSES if has_classes else _WITHOUT_CLASSES
+        reading = _WITH_CLASSES
+        if returns.named_classes and returns.has_choice and _has_lost_class(plain, data, pack):
+            # A union prefers the members whose classes are named.
+            reading = PACKED._replace(
+                classes=frozenset({NEWER_FORMS, *(cls.__name__ for cls in returns.named_classes)})
+            )
         try:
             return returns.rebuild(plain, _ERROR_LABEL, reading._replace(is_json=True) if is_plain else reading)
         except InvalidArgument as error:

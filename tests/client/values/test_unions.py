@@ -39,6 +39,11 @@ class Refunded(TypedDict):
     items: Counter[str]
 
 
+class Shipped(TypedDict):
+    kind: Literal["shipped"]
+    order: Order
+
+
 class Draft(typing.TypedDict, total=False):
     """Python does not see `Required` in a string, as with `from __future__ import annotations`."""
 
@@ -63,6 +68,7 @@ CASES = [
     (Counter[str] | None, Counter(a=1)),
     (Paid | Order, Order(7)),
     (Paid | Refunded, {"kind": "refunded", "items": Counter(a=1)}),
+    (Paid | Shipped, {"kind": "shipped", "order": Order(7)}),
     (Draft | Alarm, {"level": Level.LOW}),
     (Draft | None, {"place": Point(1)}),
     (list[Draft | None] | None, [{"place": Point(1)}]),
