@@ -26,7 +26,7 @@ from laws.values.source import Draw
 from penstock.cli.main import run
 from penstock.common.errors import InvalidArgument
 from penstock.common.text.json_values import jsonable
-from penstock.protocol import arrays, values
+from penstock.protocol import arrays, base_classes, values
 
 pandas = pytest.importorskip("pandas")
 sparse = pytest.importorskip("scipy.sparse")
@@ -183,7 +183,7 @@ def records(text):
 
 
 def test_every_type_has_a_row():
-    kinds = {*values._BY_TYPE, *dict(values._BASES)} - {values.ParentValue}  # A reference is never a result.
+    kinds = {*values._BY_TYPE, *dict(base_classes._BASES)} - {values.ParentValue}  # A reference is never a result.
     words = {it for name, it in vars(arrays).items() if name.isupper() and type(it) is str}
     words -= {arrays.LEVELS, arrays.ML_DTYPES_MODULE, arrays.NUMBER_KINDS}
     assert {kind.__name__ for kind in kinds} | words <= ROWS.keys()
