@@ -195,7 +195,10 @@ class Converter:
             return cls is str and value in self.options and not self.needs_rebuilding
         if self.is_simple_dataclass:
             return self._has_unchanged_fields(value)
-        if cls in (list, tuple, dict):
+        if cls is list:
+            item = self.get_argument(0)
+            return item.kept_types.issuperset(map(type, value)) or all(map(item.arrives_unchanged, value))
+        if cls in (tuple, dict):
             has_shape = self.has_shape(value) and (cls is not dict or {str}.issuperset(map(type, value)))
             return has_shape and all(converter.arrives_unchanged(part) for converter, part in self._list_parts(value))
         if isinstance(value, Enum):

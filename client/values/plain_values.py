@@ -10,7 +10,7 @@ import sys
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Container, Iterable
 from contextlib import suppress
-from datetime import datetime, time
+from datetime import date, datetime, time
 from decimal import Decimal
 from enum import Enum
 from functools import lru_cache, partial
@@ -100,24 +100,23 @@ def to_plain(value: Any, fields: Fields = "all", keeps_classes: bool = False) ->
     and models are converted, because `pack` carries the other classes.
     """
     cls = type(value)
-    if cls in SCALARS:
+    if cls in SCALARS or cls in (date, datetime) or (keeps_classes and cls in AS_STRINGS):
         return value
-    convert = partial(to_plain, fields=fields, keeps_classes=keeps_classes)
-    if isinstance(value, Enum):
-        return value if keeps_classes and can_travel(value) else to_plain(value.value)
-    if isinstance(value, AS_STRINGS):
-        return value if keeps_classes and can_travel(value) else str(value)
+    if is_record(cls) and not is_model(cls) and not isinstance(value, Enum):
+        return {name: to_plain(item, fields, keeps_classes) for name, item in fields_of(value).items()}
+    if isinstance(value, (Enum, *AS_STRINGS)):
+        is_kept = keeps_classes and can_travel(value)
+        return value if is_kept else to_plain(value.value) if isinstance(value, Enum) else str(value)
     if is_time_of_pandas(cls) and not keeps_classes and can_travel(value, values.pack_plain):
         return value.to_pydatetime() if hasattr(value, "tzinfo") else value.to_pytimedelta()
 
+    convert = partial(to_plain, fields=fields, keeps_classes=keeps_classes)
     if is_model(cls):
         # Convert what pydantic has left in the dump, such as enums and its own URL type.
         plain = _with_json_leaves(convert(_dump_model(value, fields)), keeps_classes)
         # Mark the unset fields of this model and of nested models.
         plain = merge_parts(plain, value, partial(_mark_unset, fields == "needed"))
         return merge_parts(plain, value, _keep_container) if keeps_classes else plain
-    if dataclasses.is_dataclass(cls):
-        return {name: convert(item) for name, item in fields_of(value).items()}
     if isinstance(value, dict):
         pairs = [(to_plain(key, keeps_classes=keeps_classes), convert(item)) for key, item in value.items()]
         return refill(value if keeps_classes else {}, pairs)

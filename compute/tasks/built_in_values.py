@@ -4,14 +4,17 @@ A job would carry the value's own class, but a task that asks for a `str` or an 
 `json.dumps(count)`.
 """
 
+import gc
 import sys
 from enum import Enum
 from pathlib import PurePath
-from typing import Any
+from typing import Any, Final
 
 from ...client.values.annotations import is_time_of_pandas
 from ...client.values.converter import TIMES, Converter
-from ...client.values.plain_values import COLLECTIONS, SCALARS
+from ...client.values.plain_values import BUILT_INS, SCALARS
+
+LEVELS_MAX: Final = 6  # This ends the search in a list that contains itself.
 
 
 def simplify(converter: Converter, value: Any) -> Any:
@@ -35,13 +38,19 @@ def simplify(converter: Converter, value: Any) -> Any:
 
 def _is_flat(converter: Converter, value: Any) -> bool:
     """Return True if a value obviously has no part to simplify. This spares most values the walk."""
-    if converter.is_dataclass:
-        return converter.arrives_unchanged(value)
-    if not (converter.arguments or converter.fields):
-        return isinstance(value, (dict, *COLLECTIONS))
-    if type(value) is dict:
-        return SCALARS.issuperset(map(type, value)) and SCALARS.issuperset(map(type, value.values()))
-    return type(value) in COLLECTIONS and SCALARS.issuperset(map(type, value))
+    if type(value) not in BUILT_INS:
+        return converter.is_dataclass and converter.arrives_unchanged(value)
+    if not (converter.arguments or converter.fields) or (type(value) is list and SCALARS.issuperset(map(type, value))):
+        return True
+
+    # Look at a whole level of nesting at a time, which needs no loop in Python over the items.
+    level = [value]
+    for _ in range(LEVELS_MAX):
+        level = gc.get_referents(*level)
+        classes = set(map(type, level))
+        if classes <= SCALARS or not classes <= BUILT_INS:
+            return classes <= SCALARS or converter.arrives_unchanged(value)
+    return False
 
 
 def _to_built_in(value: Any) -> Any:
