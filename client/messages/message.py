@@ -16,6 +16,7 @@ from ...protocol.headers import (
     SCHEDULE,
     SCHEDULED,
     ZONE,
+    ZONES,
     client_header,
     select_user_headers,
 )
@@ -28,10 +29,10 @@ if TYPE_CHECKING:
 
 
 @cache
-def _import_from_json() -> Callable[[Any, Any], Any]:
-    from ..values.json_events import from_json  # imported here because few programs need it
+def _import_reader() -> Callable[[bytes, Any, Any], Any]:
+    from ..values.event_reader import read_event  # imported here because few programs need it
 
-    return from_json
+    return read_event
 
 
 def pack_result(message: Any, result: Any) -> bytes:
@@ -72,13 +73,16 @@ class BaseMessage(metaclass=HidingGuesses):
 
         With `cls`, such as a dataclass, a pydantic model or `list[Order]`, check the value and convert it to that type.
         Fields that a dataclass lacks are ignored, so that senders can add some. In a union such as `Paid | Shipped`,
-        exactly one class must fit. It must have all the fields, unless it has a `Literal` field as its tag.
+        exactly one class must fit. It must have all the fields, unless it has a `Literal` field as its tag. A `Decimal`
+        gets all digits of a number, and a time gets the named zone with which `send_json` has sent it.
 
         Raises `ValueError` if the body is not JSON, or does not fit `cls`. For the arguments of a job, use `arguments`.
         """
         if cls is None:
             return json.loads(self.body)
-        return _import_from_json()(json.loads(self.body), cls)
+        headers = self._delivery.headers
+        header = None if headers is None else headers[self._index]
+        return _import_reader()(self.body, cls, header and header.get(ZONES))
 
     @property
     def queue(self) -> str:

@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Any, Unpack
 from ...common.errors import Closed, InvalidArgument, PenstockError, TooLarge, is_duplicate, shown
 from ...common.units import Duration, duration_ms, size_bytes
 from ...protocol import wire
+from ...protocol.headers import ZONES
 from ...protocol.limits import STATUSES_MAX
 from ...protocol.operations import ONCE
 from ..connection.alarm import Alarm
@@ -110,12 +111,13 @@ class _JsonEncoder:
     """The encoder of `send_json`. It imports `client/values` only once a value needs more than the `json` module."""
 
     def __init__(self) -> None:
-        self.encode: Callable[[Any], bytes] = self._encode_builtin
+        self.encode: Callable[[Any], tuple[bytes, str]] = self._encode_builtin
         self._builtin_encoder = json.JSONEncoder(allow_nan=False, ensure_ascii=False, separators=(",", ":"))
 
-    def _encode_builtin(self, value: Any) -> bytes:
+    def _encode_builtin(self, value: Any) -> tuple[bytes, str]:
+        """Return the JSON of a value and its header ZONES, like `encode_event`."""
         try:
-            return self._builtin_encoder.encode(value).encode(errors="backslashreplace")
+            return self._builtin_encoder.encode(value).encode(errors="backslashreplace"), ""
         except TypeError:
             from ..values.json_events import encode_event
 
@@ -768,28 +770,29 @@ class Producer(SyncMethods, BaseProducer[Receipt], Closing):
         """Send a value as JSON, with the header `content-type`, and return a receipt. `Message.json` reads it.
 
         The value may contain dataclasses, pydantic models, enums, sets, UUIDs, decimals, paths, dates and times. A
-        `timedelta` outside a model becomes seconds. A warning says once if an event's own class would read it
-        differently, as with a `SecretStr`.
+        `timedelta` becomes seconds. pydantic writes its own models and dataclasses, with aliases and computed fields.
+        The names of time zones go into the header `penstock.zones`.
 
-        A model is written as pydantic writes it, with aliases, but without its computed fields. A warning names those
-        fields once. To send them, write `send_json(model.model_dump(mode="json"))`.
-
-        `headers`, `key` and `options` are as for `send`. Raises `InvalidArgument` if JSON cannot represent `value`.
+        `headers`, `key` and `options` are as for `send`. Raises `InvalidArgument` if JSON cannot represent `value`, as
+        with NaN, or if its own class would read it as another value, as with a `SecretStr`.
         """
         try:
-            body = _json_encoder.encode(value)
+            body, zones = _json_encoder.encode(value)
         except (TypeError, ValueError, RecursionError) as error:
             raise InvalidArgument(
                 f"the value cannot be sent as JSON: {error}",
                 "use dataclasses, models, dictionaries, lists, strings, finite numbers, booleans and None",
             ) from None
-        # Options need the general path. It names the class, because `AsyncProducer` borrows this method.
-        if options:
-            return Producer.send(self, body, _JSON_HEADER | (build_header(headers, None) or {}), key, **options)
 
         header = _JSON_HEADER
-        if headers is not None or key is not None:
-            header = header | (build_header(headers, key) or {})
+        if headers is not None or (key is not None and not options):
+            header = header | (build_header(headers, None if options else key) or {})
+            header.pop(ZONES, None)  # Headers that are passed on from another message describe its body.
+        if zones:
+            header = header | {ZONES: zones}
+        # Options need the general path. It names the class, because `AsyncProducer` borrows this method.
+        if options:
+            return Producer.send(self, body, header, key, **options)
         if self._dead is not None or self._connection.dead is not None:
             raise self._closed_error()
         return self._gather(body, header, None)

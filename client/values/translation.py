@@ -38,6 +38,7 @@ from .plain_values import (
     to_plain,
     validate_model,
 )
+from .prepared_json import drop_unused_digits
 from .type_checks import format_annotation
 
 type Reader = Callable[[Any], Any]
@@ -55,7 +56,8 @@ def rebuild(converter: Converter, plain: Any, label: str, reading: Reading) -> A
     """Convert `plain` to the annotated type. `label` names the value in errors. Raises InvalidArgument."""
     try:
         if reading.is_json and converter.has_decimals and has_digits(plain):
-            reading = reading._replace(has_digits=True)
+            plain = drop_unused_digits(plain, [converter])
+            reading = reading._replace(has_digits=has_digits(plain))
         return _read(converter, reading, plain)
     except ValueError as error:
         raise _explain(error, label, converter) from None
@@ -278,7 +280,11 @@ def _read_model(converter: Converter, reading: Reading, plain: Any) -> Any:
     if type(plain) is converter.cls:
         return plain
     if reading.is_event and not reading.has_digits:  # pydantic's own parser of JSON would drop the digits.
-        return converter.cls.model_validate_json(json.dumps(plain))
+        try:
+            text = json.dumps(plain)
+        except TypeError:  # A time has got its zone, which JSON cannot hold.
+            return validate_model(converter.cls, plain, by_name=False)
+        return converter.cls.model_validate_json(text)
     return validate_model(converter.cls, plain, by_name=not reading.is_json)
 
 

@@ -2,16 +2,12 @@
 
 from collections import Counter, defaultdict
 from dataclasses import dataclass
-from datetime import datetime
 from typing import NamedTuple
-from zoneinfo import ZoneInfo
 
 import numpy
-import pydantic
 import pytest
 
 from penstock import task
-from penstock.client.values.json_events import encode_event
 
 
 class Point(NamedTuple):
@@ -122,41 +118,3 @@ def test_a_defaultdict_keeps_its_class(broker, client):
         return type(counts).__name__
 
     assert run(broker, client, total, defaultdict(int)).result() == "defaultdict"
-
-
-def test_the_computed_fields_of_a_nested_model_are_named_once(caplog):
-    class Line(pydantic.BaseModel):
-        cents: int
-
-        @pydantic.computed_field
-        @property
-        def euros(self) -> float:
-            return self.cents / 100
-
-    class Bill(pydantic.BaseModel):
-        lines: list[Line]
-
-    bodies = {encode_event(Bill(lines=[Line(cents=150)])) for _ in range(2)}
-    assert bodies == {b'{"lines":[{"cents":150}]}'}
-    assert len(caplog.messages) == caplog.text.count("computed fields of Line (euros)") == 1
-
-
-@pytest.mark.parametrize("base", [object, pydantic.BaseModel])
-def test_an_event_warns_once_of_its_lost_zone(caplog, base):
-    cls = type(f"Meeting{base.__name__}", (base,), {"__annotations__": {"start": datetime}})
-    cls = dataclass(cls) if base is object else cls
-    for zone in "UTC", "Europe/Berlin", "Europe/Berlin":
-        encode_event(cls(start=datetime(2026, 1, 2, tzinfo=ZoneInfo(zone))))
-    assert len(caplog.messages) == caplog.text.count("time zone Europe/Berlin") == 1
-
-
-def test_an_event_that_runs_code_of_its_own_is_still_compared_with_what_would_arrive(caplog):
-    @dataclass
-    class Doubled:
-        count: int
-
-        def __post_init__(self):
-            self.count *= 2
-
-    encode_event(Doubled(1))
-    assert "Doubled.count would arrive with another value" in caplog.text
