@@ -62,9 +62,11 @@ def draw_index(draw: Draw) -> str:
 
 def draw_pandas(draw: Draw) -> Value:
     first, second, index = draw_column(draw).expression, draw_column(draw).expression, draw_index(draw)
+    is_promised = "Offset" not in index and "offsets" not in index  # The name of such a frequency does not describe it.
     if draw.pick(True, False):
-        return Value(f"pandas.Series({first}, {index}, name='x')", "pandas.Series", is_promised=True)
-    return Value(f"pandas.DataFrame({{'y': {first}, 'x': {second}}}, {index})", "pandas.DataFrame", is_promised=True)
+        return Value(f"pandas.Series({first}, {index}, name='x')", "pandas.Series", is_promised=is_promised)
+    expression = f"pandas.DataFrame({{'y': {first}, 'x': {second}}}, {index})"
+    return Value(expression, "pandas.DataFrame", is_promised=is_promised)
 
 
 def draw_array(draw: Draw) -> Value:
@@ -75,6 +77,8 @@ def draw_array(draw: Draw) -> Value:
         f"numpy.ma.masked_greater(numpy.arange({n}), 2)",
         f"numpy.array([({n}, '2031-01-01')], [('n', 'i2'), ('at', 'M8[{draw.pick(*UNITS)}]')])",
         f"numpy.array([{n}, 'NaT'], 'timedelta64[{draw.pick(*UNITS)}]')",
+        f"numpy.asfortranarray(numpy.arange({n}.0).reshape(2, -1))",
+        f"numpy.rec.array([({n}, 0.5)], [('n', 'i2'), ('x', 'f4')])",
         draw_dates(draw).expression,
     )
     return Value(expression, "numpy.ndarray", is_promised=True)
@@ -85,8 +89,11 @@ def draw_scalar(draw: Draw) -> Value:
     expression, hint = draw.pick(
         (f"(numpy.float64({n}) > 1)", "bool"),
         (f"numpy.{draw.pick('int8', 'uint64')}({n})", "int"),
-        (f"numpy.float32({n} / 3)", "float"),
+        (f"numpy.{draw.pick('float32', 'float64')}({n} / 3)", "float"),
         (f"pandas.Timestamp('2031-06-0{n} 12:00', tz={draw.pick(*ZONES)!r}).as_unit({unit!r})", "datetime.datetime"),
         (f"pandas.Timedelta(minutes={n}).as_unit({unit!r})", "datetime.timedelta"),
     )
-    return Value(expression, hint, is_promised=True)
+    if draw.pick(True, False):
+        return Value(expression, is_promised=True)
+    method = {"datetime.datetime": "to_pydatetime", "datetime.timedelta": "to_pytimedelta"}.get(hint, "item")
+    return Value(expression, hint, is_promised=True, annotated=f"{expression}.{method}()")

@@ -87,7 +87,7 @@ class {name}(typing.{base}):
     count: {draw.edit("int", "float")}
 """
     use = f"typing.get_type_hints({name})['count'](7)"
-    return around(item, Value(f"{name}(item={item.expression}, count=1)", name, text, use, base == "TypedDict"))
+    return around(item, Value(f"{name}(item={item.expression}, count=1)", name, text, use, True))
 
 
 def draw_enum(draw: Draw) -> Value:
@@ -102,7 +102,7 @@ class {name}({base}):
         return len(self.name) * {draw.edit(2, 3)}
 """
     use = draw.pick(f"v is {name}.SLOW, v.cost()", f"dict({name}.__members__)", f"list({name}), str(v)")
-    return Value(f"{name}.{draw.pick('SLOW', 'FAST')}", name, text, use, True)
+    return Value(f"{name}.{draw.pick('SLOW', 'FAST')}", draw.pick(name, name, "typing.Any"), text, use, True)
 
 
 def draw_flag(draw: Draw) -> Value:
@@ -229,8 +229,9 @@ def draw_container(draw: Draw) -> Value:
         ("[{0}, {0}]", "list[{}]"),
         ("({0}, 'text')", "tuple[{}, str]"),
         ("{{'z': {0}, 'a': None}}", "dict[str, typing.Optional[{}]]"),
-        ("collections.deque([{0}], 4)", ""),
-        ("collections.defaultdict(list, key={0})", ""),
+        ("collections.deque([{0}], 4)", "collections.deque[{}]"),
+        ("collections.defaultdict(list, key={0})", "collections.defaultdict[str, {}]"),
+        ("collections.OrderedDict(z={0}, a={0})", "collections.OrderedDict[str, {}]"),
         ("types.SimpleNamespace(item={0})", ""),
     )
     value = Value(expression.format(item.expression), hint.format(item.hint) or "typing.Any", is_promised=bool(hint))
@@ -245,8 +246,21 @@ def draw_standard(draw: Draw) -> Value:
         (f"frozenset({{({n}, b'x')}})", "frozenset[tuple[int, bytes]]"),
         (f"decimal.Decimal('{n}.50')", "decimal.Decimal"),
         (f"pathlib.Path('runs/{n}')", "pathlib.Path"),
+        (f"pathlib.PureWindowsPath('C:/runs/{n}')", "pathlib.PureWindowsPath"),
         (f"uuid.UUID(int={n})", "uuid.UUID"),
+        (f"collections.Counter(a={n}, b=-1)", "collections.Counter[str]"),
+        (f"bytearray(b'x' * {n})", "bytearray"),
+        (f"datetime.time(9, {n}, tzinfo={zone})", "datetime.time"),
         (f"datetime.timedelta(microseconds=-{n})", "datetime.timedelta"),
         (f"datetime.datetime(2031, 11, 2, 1, {n}, fold={draw.pick(0, 1)}, tzinfo={zone})", "datetime.datetime"),
     )
-    return Value(expression, "float" if hint == "complex" and hint not in expression else hint, is_promised=True)
+    hint = "float" if hint == "complex" and hint not in expression else hint
+    return Value(expression, draw.pick(hint, hint, "typing.Any"), is_promised=True)
+
+
+def draw_plain_subclass(draw: Draw) -> Value:
+    n = draw.edit(1, 2)
+    base, contents = draw.pick(("str", f"'a' * {n}"), ("int", n), ("list", [n]), ("dict", {"a": n}))
+    text = f"\nclass {draw.name}({base}):\n    pass\n"
+    hint = draw.pick(base, "typing.Any")
+    return Value(f"{draw.name}({contents})", hint, text, is_promised=True, base=f"({contents})")

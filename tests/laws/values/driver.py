@@ -37,14 +37,14 @@ def _read(future, role, use):
 
 def run_jobs(rows):
     found = []
-    for number, role, task, make in rows:
+    for number, role, task, make, expect in rows:
         try:
             result = task.enqueue(**{"v": make()} if role == "argument" else {}).result(timeout=WAIT_S)
-            described = result if role == "argument" else probe.describe(result, True)
+            described = result if role == "argument" else probe.describe(result)
         except (penstock.InvalidArgument, penstock.JobFailed) as error:
             kind = "InvalidArgument" if isinstance(error, penstock.InvalidArgument) else "JobFailed"
             described = f"{kind}: {error}"
-        found.append((number, described, probe.describe(make(), True), probe.describe(make(), True, False)))
+        found.append((number, described, probe.describe(expect())))
     _save(found)
 
 
@@ -54,7 +54,7 @@ def run_events(rows):
     with penstock.testing.Broker() as broker, broker.connect() as client:
         client.create_queue("events")
         producer, consumer = client.producer("events"), client.consumer("events")
-        for number, annotation, make in rows:
+        for number, annotation, make, expect in rows:
             warnings.flush()
             try:
                 producer.send_json(make())
@@ -64,7 +64,7 @@ def run_events(rows):
                 described = f"refused: {error}"
             warning_texts = [record.getMessage() for record in warnings.buffer]
             fails_in_pydantic = described.startswith("refused: ") and _fails_in_pydantic(annotation, make())
-            found.append((number, described, probe.describe(make(), True), warning_texts, fails_in_pydantic))
+            found.append((number, described, probe.describe(expect(), True), warning_texts, fails_in_pydantic))
     _save(found)
 
 

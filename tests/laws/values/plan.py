@@ -54,9 +54,11 @@ class Plan:
 
 
 def define(number: int, value: Value) -> str:
-    """Return the definitions of a value, with the functions `make_N` and `use_N`."""
-    make, use = f"def make_{number}(): return {value.expression}", f"def use_{number}(v): return {value.use}"
-    return f"{value.definitions}\n{make}\n{use}\n"
+    """Return the definitions of a value, with the functions `make_N`, `expect_N` and `use_N`."""
+    make = f"def make_{number}(): return {value.expression}"
+    expect = f"def expect_{number}(): return {value.expected}"
+    use = f"def use_{number}(v): return {value.use}"
+    return f"{value.definitions}\n{make}\n{expect}\n{use}\n"
 
 
 def draw(seed: int, **changes: object) -> Plan:

@@ -7,20 +7,25 @@ import collections
 import datetime
 import enum
 import functools
-import sys
 
 STANDARD = ("builtins", "datetime", "decimal", "pathlib", "uuid")
 
 
-def describe(value, for_task=False, keeps_enums=True):
-    """Return a string with the contents and types of a value. `for_task` applies the conversions of the manual."""
-    if not keeps_enums and isinstance(value, enum.Enum) and isinstance(value, int | str):
-        value = value.value
-    value = _convert(value) if for_task else value
+def describe(value, is_json=False):
+    """Return a string with the contents and types of a value.
+
+    `is_json` leaves out what JSON cannot say and `==` ignores: the fold of a time, a factory and a maximum length.
+    """
     kind = type(value)
-    if (parts := _list_parts(value, for_task)) is None:
+    if isinstance(value, datetime.datetime | datetime.time):
+        # pydantic has its own class for a fixed offset, so only the names of zones are compared.
+        details = getattr(value.tzinfo, "key", None), getattr(value, "unit", None), not is_json and value.fold
+        return f"{kind.__name__} {value.isoformat()} {details}"
+    if (parts := _list_parts(value)) is None:
         return f"{kind.__name__} {value!r}"
-    return f"{kind.__name__}({', '.join(describe(part, for_task, keeps_enums) for part in parts)})"
+    if isinstance(value, collections.deque | collections.defaultdict) and not is_json:
+        parts = [*parts, getattr(value, "maxlen", None), getattr(value, "default_factory", None)]
+    return f"{kind.__name__}({', '.join(describe(part, is_json) for part in parts)})"
 
 
 def observe(value, use):
@@ -32,24 +37,12 @@ def observe(value, use):
         return described, f"raises {type(error).__name__}"
 
 
-def _convert(value):
-    if isinstance(value, getattr(sys.modules.get("numpy"), "generic", ())):
-        return value.item()
-    if isinstance(value, datetime.datetime):
-        return value.isoformat()
-    if isinstance(value, datetime.timedelta):
-        return value.total_seconds()
-    if isinstance(value, tuple | dict):
-        return tuple(value) if isinstance(value, tuple) else dict(value)
-    return value
-
-
-def _list_parts(value, for_task):
+def _list_parts(value):
     library = type(value).__module__.partition(".")[0]
     if library == "pandas":
-        return _list_pandas(value, for_task) if hasattr(value, "iloc") else None
+        return _list_pandas(value) if hasattr(value, "iloc") else None
     if library == "numpy":
-        return str(value.dtype), str(value.shape), str(value)
+        return str(value.dtype), str(value.shape), str(value), value.flags.fnc
     if isinstance(value, enum.Enum):
         return value.name, value.value
     if isinstance(value, dict):
@@ -69,9 +62,7 @@ def _list_parts(value, for_task):
     return [(name, getattr(value, name, "unset")) for name in sorted(names) if not name.startswith("_")]
 
 
-def _list_pandas(value, for_task):
+def _list_pandas(value):
     frequency = getattr(value.index, "freq", None)
-    if for_task and frequency is not None and type(frequency).__name__.startswith(("Custom", "Date", "BusinessHour")):
-        frequency = None  # The name of such a frequency does not describe it.
     dtypes = value.dtypes.tolist() if value.ndim == 2 else [value.dtype]
-    return value.to_csv(), repr([*dtypes, value.index.dtype]), repr(frequency)
+    return value.to_csv(), repr([*dtypes, value.index.dtype]), repr(frequency), getattr(frequency, "holidays", ())

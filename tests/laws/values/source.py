@@ -15,6 +15,13 @@ class Value(NamedTuple):
     definitions: str = ""
     use: str = "None"
     is_promised: bool = False  # Whether the manual says that tasks take and return it.
+    annotated: str = ""  # What arrives instead under `hint`, which asks for a plain class such as `float`.
+    base: str = ""  # What arrives instead under any annotation, because the value has a subclass that adds nothing.
+
+    @property
+    def expected(self) -> str:
+        """The source of what a task gets."""
+        return self.annotated or self.base or self.expression
 
 
 class Draw:
@@ -49,6 +56,10 @@ class Draw:
 
 def around(item: Value, value: Value) -> Value:
     """Add what `value` needs because it contains `item`."""
+    is_annotated = item.annotated and value.hint != "typing.Any"
     return value._replace(
-        definitions=item.definitions + value.definitions, is_promised=value.is_promised and item.is_promised
+        definitions=item.definitions + value.definitions,
+        is_promised=value.is_promised and item.is_promised,
+        annotated=value.expression.replace(item.expression, item.annotated) if is_annotated else "",
+        base=value.expression.replace(item.expression, item.base) if item.base else "",
     )

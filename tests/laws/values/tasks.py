@@ -1,4 +1,4 @@
-"""The law for tasks: a value arrives as the manual states, or there is a clear error or a warning."""
+"""The law for tasks: a value arrives equal and of the same class, or it is refused. Nothing causes a warning."""
 
 import json
 import re
@@ -30,8 +30,9 @@ def check_tasks(plan: Plan, stage: Stage) -> Iterator[tuple[str, str]]:
     stage.start("pool", stage.setup.pool_python, ["pool", "start", "--tasks", "jobs", "--ranks", "2"])
     stage.wait_for("pool", "ready for")
     stage.run_script("submit", "submit.py")
-    warnings = (stage.directory / "submit.log").read_text()
-    for number, found, wanted, without_enums in json.loads((stage.directory / "submit.json").read_text()):
+    if warnings := (stage.directory / "submit.log").read_text().strip():
+        yield "warning", f"the submitter has printed {warnings}"
+    for number, found, wanted in json.loads((stage.directory / "submit.json").read_text()):
         value, style = plan.draw_value(number), plan.choose(number, *STYLES)
         what = f"the {plan.choose(number, *ROLES)} {number} ({plan.kind_of(number)}, {style})"
         is_returned_error = plan.kind_of(number) == "exception" and style in ("batch", "mpi")
@@ -39,10 +40,7 @@ def check_tasks(plan: Plan, stage: Stage) -> Iterator[tuple[str, str]]:
             if value.is_promised:
                 yield "refused", f"{what} has the error {found}"
         elif found != wanted:
-            is_warned = re.search(rf"arrives as a plain value, and not as .*Kind{number}\D", warnings)
-            # Without an annotation, a `StrEnum` or `IntEnum` arrives as its base class, like any other subclass.
-            if found != without_enums or not ((is_warned and style != "typed") or "typing.Any" in value.hint):
-                yield "task", f"{what} is {found}, and not {wanted}"
+            yield "task", f"{what} is {found}, and not {wanted}"
 
 
 def _write(plan: Plan, stage: Stage) -> None:
@@ -51,10 +49,10 @@ def _write(plan: Plan, stage: Stage) -> None:
         value, role = plan.draw_value(number), plan.choose(number, *ROLES)
         form, options, prefix = STYLES[plan.choose(number, *STYLES)]
         if role == "argument":
-            parts = {"takes": f"v: {value.hint}", "gives": "str", "body": "probe.describe(v, True)"}
+            parts = {"takes": f"v: {value.hint}", "gives": "str", "body": "probe.describe(v)"}
         else:
             parts = {"takes": "", "gives": value.hint, "body": f"make_{number}()"}
         module += f"{define(number, value)}{form.format(number, options=options, prefix=prefix, **parts)}\n"
-        rows.append(f"({number}, {role!r}, jobs.job_{number}, jobs.make_{number})")
+        rows.append(f"({number}, {role!r}, jobs.job_{number}, jobs.make_{number}, jobs.expect_{number})")
     (stage.directory / "jobs.py").write_text(plan.add_imports(module))
     (stage.directory / "submit.py").write_text(f"import driver, jobs\ndriver.run_jobs([{', '.join(rows)}])\n")

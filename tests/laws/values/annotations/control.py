@@ -28,14 +28,21 @@ def load_module(name: str, source: str) -> types.ModuleType:
 
 
 def is_carried(case: Case) -> bool:
-    """Return whether the value comes back from pydantic's JSON with the same types and contents."""
+    """Return whether the value comes back from pydantic's JSON with the same types and contents, apart from zones."""
     with warnings.catch_warnings(action="ignore"):
         try:
             adapter, value = _load_control(case)
             arrived = adapter.validate_json(adapter.dump_json(value))
         except ValueError, pydantic.PydanticUserError:
             return False
-    return describe(arrived) == describe(value)
+    return describe(arrived) == describe(value, drop_zone)
+
+
+def write_json(case: Case) -> bytes:
+    """Return pydantic's JSON of the value, which stands for text that a user has written."""
+    with warnings.catch_warnings(action="ignore"):
+        adapter, value = _load_control(case)
+        return adapter.dump_json(value)
 
 
 def fits_strictly(module: types.ModuleType, value: object) -> bool:
@@ -57,13 +64,18 @@ def _load_control(case: Case) -> tuple[pydantic.TypeAdapter, object]:
     return adapter, module.VALUE
 
 
+def drop_zone(part: object) -> object:
+    """Return a time with its offset in place of its zone, which plain JSON cannot name."""
+    return datetime.fromisoformat(part.isoformat()) if isinstance(part, datetime) else part
+
+
 def describe(value: object, simplify: Callable[[object], object] | None = None) -> str:
     """Return a string with the types and contents of a value. `simplify` replaces each part first."""
     if simplify is not None:
         value = simplify(value)
     name = type(value).__name__
     if isinstance(value, datetime):
-        return f"{name} {value.isoformat()}"  # pydantic has its own class for UTC.
+        return f"{name} {value.isoformat()} {getattr(value.tzinfo, 'key', '')}"  # pydantic has its own class for UTC.
     parts = list_parts(value)
     if parts is None:
         return f"{name} {value!r}"

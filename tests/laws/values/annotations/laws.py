@@ -6,7 +6,7 @@ from pathlib import Path
 
 import penstock.testing
 
-from .control import describe, is_carried, load_module
+from .control import describe, drop_zone, is_carried, load_module
 from .exceptions import is_excused
 from .forms import draw_case
 from .odd_forms import draw_plain_case, draw_unknown_case
@@ -44,9 +44,9 @@ def check_carried(courier: Courier, seed: int, number: int) -> Iterator[tuple[st
     module = load_module(f"carried_{number}", case.source)
     for path in PATHS:
         outcome = courier.send(case, module, path)
-        if _has_arrived(module.VALUE, outcome) and not outcome.warnings:
+        if _has_arrived(module.VALUE, outcome, path) and not outcome.warnings:
             continue
-        if outcome.crash or not is_excused(case, module, path, outcome):
+        if outcome.crash or outcome.warnings or not is_excused(case, module, path, outcome):
             yield "carried", _format_violation(case, number, path, outcome)
 
 
@@ -69,8 +69,9 @@ def check_unknown(courier: Courier, seed: int, number: int) -> Iterator[tuple[st
             yield "unknown", _format_violation(case, number, path, outcome)
 
 
-def _has_arrived(expected: object, outcome: Outcome) -> bool:
-    return not (outcome.refusal or outcome.crash) and describe(outcome.value) == describe(expected)
+def _has_arrived(expected: object, outcome: Outcome, path: str = "argument") -> bool:
+    description = describe(expected, drop_zone if path == "text" else None)
+    return not (outcome.refusal or outcome.crash) and describe(outcome.value) == description
 
 
 def _format_violation(case: Case, number: int, path: str, outcome: Outcome) -> str:

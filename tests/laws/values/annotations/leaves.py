@@ -18,6 +18,11 @@ STANDARD = (
     Form(
         "datetime.datetime", "datetime.datetime(2031, 1, 2, 3, 4, tzinfo=datetime.UTC)", "datetime.datetime(2031, 1, 2)"
     ),
+    Form(
+        "datetime.datetime",
+        "datetime.datetime(2031, 3, 27, 9, tzinfo=zoneinfo.ZoneInfo('Europe/Berlin'))",
+        "datetime.datetime(2031, 10, 26, 2, 30, fold=1, tzinfo=zoneinfo.ZoneInfo('Europe/Paris'))",
+    ),
 )
 RARE = (
     Form("bytes", "b'abc'", "b''"),

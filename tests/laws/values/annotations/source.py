@@ -7,6 +7,7 @@ T = TypeVar("T")
 
 IMPORTS = """\
 import collections, collections.abc, dataclasses, datetime, decimal, enum, fractions, ipaddress, pathlib, typing, uuid
+import zoneinfo
 import pydantic, typing_extensions
 """
 

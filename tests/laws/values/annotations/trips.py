@@ -1,4 +1,4 @@
-"""Sends the value of a case through a broker in this process, as an argument, as a result and as an event."""
+"""Sends the value of a case through a broker in this process, as an argument, a result, an event and text."""
 
 import logging.handlers
 from types import ModuleType
@@ -6,18 +6,22 @@ from typing import NamedTuple
 
 import penstock
 import penstock.testing
+from penstock.client.jobs.written import mark_as_text
 from penstock.common.warnings import warn_once
+from penstock.protocol.digits import parse_exactly
 
-from .control import load_module
+from .control import load_module, write_json
 from .source import Case
 
-PATHS = ("argument", "result", "event")
+JSON_PATHS = ("event", "text")
+PATHS = ("argument", "result", *JSON_PATHS)
 WAIT_S = 60
 TASKS_PER_QUEUE = 100  # The broker limits the number of different tasks in a queue.
 TASKS = {
     "argument": "def run(value: {hint}) -> None:\n    RECEIVED.append(value)",
     "result": "def run() -> {hint}:\n    return VALUE",
 }
+TASKS["text"] = TASKS["argument"]
 
 
 class Outcome(NamedTuple):
@@ -58,12 +62,16 @@ class Courier:
         tasks = load_module(f"{module.__name__}_{path}", source)
         self._task_count += 1
         queue = f"jobs{self._task_count // TASKS_PER_QUEUE}"
-        task = penstock.task(queue=queue, name=tasks.__name__, max_failures=1, typed=case.is_typed)(tasks.run)
-        arguments = [module.VALUE] if path == "argument" else []
-        job = task.submit(self._client, *arguments)
+        task = penstock.task(queue=queue, name=tasks.__name__, max_failures=1, typed=case.is_typed or None)(tasks.run)
+        if path == "text":
+            arguments = {"value": parse_exactly(write_json(case))}
+            options = mark_as_text(queue, arguments, {"task": task.name, "create": True, "max_failures": 1})
+            job = self._client.submit(queue, arguments, **options)
+        else:
+            job = task.submit(self._client, *[module.VALUE] * (path == "argument"))
         self._broker.run_tasks(queue, task)
         result = job.result(WAIT_S)
-        return Outcome(tasks.RECEIVED[0] if path == "argument" else result)
+        return Outcome(result if path == "result" else tasks.RECEIVED[0])
 
     def _send_event(self, module: ModuleType) -> Outcome:
         self._producer.send_json(module.VALUE)
