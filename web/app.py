@@ -47,8 +47,8 @@ def new_app(settings: Settings) -> FastAPI:
         yield
         await callers.close()
 
-    # Disable FastAPI's documentation pages, because they load scripts from other sites.
-    app = FastAPI(title="Penstock", version=VERSION, docs_url=None, redoc_url=None, lifespan=lifespan)
+    # This disables FastAPI's documentation pages too, which load scripts from other sites.
+    app = FastAPI(title="Penstock", version=VERSION, openapi_url=None, lifespan=lifespan)
     app.state.settings = settings
     app.state.callers = callers
 

@@ -168,7 +168,8 @@ def submit(
 
     ARGUMENTS is a JSON value. Pass `-` to submit one job for each line of stdin. With --array, one job is submitted for
     each number. The number replaces "{index}" in ARGUMENTS, or else is added under the key `index`. The printed id,
-    such as work/0-499, refers to the whole array.
+    such as work/0-499, refers to the whole array. The task's annotations convert the arguments, for example to a
+    dataclass, a date or a `Decimal`.
 
     With --from, one job is submitted for each row of a spreadsheet, with an argument for each column. ARGUMENTS may add
     arguments that all jobs share. An empty cell leaves its argument out. With --tasks, the task's annotations decide

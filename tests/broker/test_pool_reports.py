@@ -42,6 +42,19 @@ def test_a_pool_is_listed_until_it_ends_or_is_not_heard_any_more() -> None:
     assert (left["queues"], left["busy"]) == (("jobs",), 1)
 
 
+def test_a_pool_sends_its_schemas_once_for_each_version_of_its_code() -> None:
+    client = Client(World(), "pool")
+    about = {"runs": [("q", "add"), ("q", "odd")], "defaults": [("q", "add")], "parameters": ["x:1", "y:2"]}
+    assert report(client, "q", **about).ok == {"schemas": True}
+    assert report(client, "q", **about, schemas=["{}", ""]).ok == {}
+    assert report(client, "q", **about).ok == {}
+    assert client.do("pools", schemas=True).ok["items"][0]["schemas"] == (("q", "add", True, "{}"),)
+    assert "schemas" not in client.do("pools").ok["items"][0]
+
+    assert report(client, "q", **about, code="new").ok == {"schemas": True}
+    assert client.do("pools", schemas=True).ok["items"][0]["schemas"] == ()
+
+
 def test_a_pool_is_listed_with_its_handlers() -> None:
     assert tuple(HANDLER.places) == HandlerInfo._fields
     client = Client(World(), "pool")

@@ -1,15 +1,22 @@
 """The HTTP API of Penstock, for jobs, messages, tables, schedules and users."""
 
+import asyncio
 from typing import Any, Final
 
-from fastapi import APIRouter, FastAPI
+from fastapi import APIRouter, FastAPI, Request
 from fastapi.openapi.utils import get_openapi
+from fastapi.responses import JSONResponse
 from pydantic import TypeAdapter
 
+from ...client.connection.operations import list_task_schemas
+from ...common.errors import PenstockError
+from ..access import Caller
 from ..errors import Problem
 from . import calls, cluster, events, groups, jobs, messages, queues, schedules, tables, users
+from .task_routes import with_task_routes
 
 PREFIX: Final = "/v1"
+TASKS_TIMEOUT_S: Final = 5  # How long /openapi.json waits for the broker to list the tasks.
 SECURITY_SCHEMES: Final = {
     "token": {
         "type": "http",
@@ -28,7 +35,7 @@ for resource_router in (
 
 
 def describe(app: FastAPI) -> None:
-    """Extend /openapi.json with what all routes share: the error schema and the authentication schemes."""
+    """Serve /openapi.json, with the error schema and the authentication schemes that all routes share."""
     spec: dict[str, Any] = {}
 
     def build_spec() -> dict[str, Any]:
@@ -42,3 +49,20 @@ def describe(app: FastAPI) -> None:
         return spec
 
     app.openapi = build_spec  # type: ignore[method-assign]  # FastAPI documents this way
+    app.add_api_route("/openapi.json", _serve_document, methods=["GET", "HEAD"], include_in_schema=False)
+
+
+async def _serve_document(request: Request, client: Caller) -> JSONResponse:
+    """Return the OpenAPI document, with the tasks that the caller may submit to the running pools."""
+    document = dict(request.app.openapi())
+    if root_path := request.scope.get("root_path", "").rstrip("/"):
+        document["servers"] = [{"url": root_path}]
+
+    try:
+        async with asyncio.timeout(TASKS_TIMEOUT_S):
+            schemas = await client._run(list_task_schemas())
+    except (PenstockError, TimeoutError) as error:  # The other routes can be described without the broker.
+        note = f"The tasks are not listed: {str(error) or 'the broker does not answer'}."
+        document["info"] = {**document["info"], "description": f"{__doc__} {note}"}
+        return JSONResponse(document)
+    return JSONResponse(with_task_routes(document, PREFIX, schemas))
