@@ -23,7 +23,7 @@ from typing import Any, Final
 from uuid import UUID
 
 from .annotations import is_named_tuple, is_time_of_pandas, is_typed_dict, list_fields, only_stores_fields, resolve
-from .plain_values import COLLECTIONS, SCALARS, Reading, is_converted, refill
+from .plain_values import COLLECTIONS, SCALARS, is_converted, refill
 from .type_checks import check_of
 
 log = logging.getLogger("penstock")
@@ -178,12 +178,6 @@ class Converter:
         is_resolved = self.is_dataclass and len(self.fields) == len(dataclasses.fields(self.cls))
         return is_resolved and only_stores_fields(self.cls)
 
-    def rebuild(self, plain: Any, label: str, reading: Reading) -> Any:
-        """Convert `plain` to the annotated type. `label` names the value in errors. Raises InvalidArgument."""
-        if type(plain) in self.kept_types:
-            return plain
-        return _load_translation()(self, plain, label, reading)
-
     def arrives_unchanged(self, value: Any) -> bool:
         """Return True if the types alone show that a value would be rebuilt as it is. False proves nothing."""
         cls = type(value)
@@ -278,13 +272,6 @@ class Converter:
 
 
 ANY: Final = find_converter(Any)
-
-
-@lru_cache
-def _load_translation() -> Callable[[Converter, Any, str, Reading], Any]:
-    from .translation import rebuild  # Most tasks have only plain values.
-
-    return rebuild
 
 
 def _is_lost_class(cls: type) -> bool:

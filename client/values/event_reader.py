@@ -11,6 +11,7 @@ from .event_zones import parse_zones
 from .flat_events import find_flat_class
 from .plain_values import EVENT, is_record
 from .prepared_json import EventPreparation, has_output_keys
+from .translation import rebuild
 
 
 def read_event(body: bytes, annotation: Any, zones: Any = None) -> Any:
@@ -29,10 +30,10 @@ def read_event(body: bytes, annotation: Any, zones: Any = None) -> Any:
         with_zones = EventPreparation(parse_zones(zones)).prepare(plain, [converter])
         # A validator of the reader's class may insist on strings, and then decides about the zone.
         with suppress(InvalidArgument):
-            return converter.rebuild(with_zones, "the message", EVENT)
+            return rebuild(converter, with_zones, "the message", EVENT)
     if has_output_keys(converter):
         plain = EventPreparation({}).prepare(plain, [converter])
     try:
-        return converter.rebuild(plain, "the message", EVENT)
+        return rebuild(converter, plain, "the message", EVENT)
     except InvalidArgument as error:
         raise ValueError(str(error)) from None

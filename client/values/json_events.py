@@ -15,10 +15,11 @@ from typing import Any, Final
 
 from ...common.errors import InvalidArgument
 from .converter import JSON_SCALARS, find_converter
+from .differences import difference
 from .event_reader import read_event
 from .event_zones import format_zones
 from .flat_events import find_flat_class
-from .plain_values import AS_STRINGS, COLLECTIONS, EVERYTHING, cache_by_class, difference, fields_of, is_record
+from .plain_values import AS_STRINGS, COLLECTIONS, EVERYTHING, cache_by_class, fields_of, is_record
 
 JSON_TYPES: Final = JSON_SCALARS | {list, dict}
 CHANGE_HINT: Final = (

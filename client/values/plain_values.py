@@ -1,7 +1,7 @@
 """Turns dataclasses, pydantic models, enums, UUIDs, decimals and paths into plain values.
 
-`translation.py` does the opposite, guided by annotations. Plain values do not say what they were, so `difference` is
-used to refuse a value that would arrive as something else. This module never imports pydantic.
+`translation.py` does the opposite, guided by annotations. Plain values do not say what they were, so `differences.py`
+is used to refuse a value that would arrive as something else. This module never imports pydantic.
 """
 
 import copy
@@ -10,7 +10,7 @@ import sys
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Container, Iterable
 from contextlib import suppress
-from datetime import date, datetime, time
+from datetime import date, datetime
 from decimal import Decimal
 from enum import Enum
 from functools import lru_cache, partial
@@ -27,7 +27,6 @@ SCALARS: Final = frozenset({type(None), bool, int, float, str, bytes})
 COLLECTIONS: Final = (list, tuple, set, frozenset)
 BUILT_INS: Final = SCALARS | {dict, *COLLECTIONS}
 NEWER_FORMS: Final = "+"  # Among the `classes` of a reading, this asks to convert what `is_newer_form`.
-_SEQUENCES: Final = (list, tuple, deque)
 
 Fields = Literal["all", "needed", "set"]
 
@@ -219,7 +218,7 @@ def _mark_unset(omits_defaults: bool, plain: Any, value: Any) -> Any:
         # Only the factories list, dict and set are known to give the same default everywhere.
         # Any other factory may give another value in the receiver, even if it gives the same value twice here.
         default = field.default_factory() if field.default_factory in (list, dict, set) else field.default
-        if not omits_defaults or difference(getattr(value, name), default, name, loose=BUILT_INS):
+        if not omits_defaults or (getattr(value, name) is not default and getattr(value, name) != default):
             marked[values.MarkedKey(key)] = item
     return marked
 
@@ -265,78 +264,3 @@ def fields_of(value: Any) -> dict[str, Any]:
 @cache_by_class
 def list_field_names(dataclass: Any) -> tuple[str, ...]:
     return tuple([field.name for field in dataclasses.fields(dataclass)])
-
-
-def difference(
-    sent: Any, arrived: Any, label: str, is_same: Callable[[Any, Any], bool] | None = None, loose: Container[type] = ()
-) -> str:
-    """Describe the first part of `sent` that differs in `arrived`, or return "" if there is none.
-
-    `label` names the value in the description. A part also counts as equal if `is_same` returns true for it. A part
-    whose class is in `loose` may arrive as an equal value of another class, unless it is an object such as a `Decimal`.
-    """
-    if sent is arrived or (is_same is not None and is_same(sent, arrived)):
-        return ""
-
-    cls = type(sent)
-    if cls is not type(arrived) and _must_keep_class(sent, loose):
-        return _describe_type_change(sent, arrived, label)
-
-    # Split the values into parts to compare. Each part is what was sent, what has arrived, and their label.
-    if is_record(cls):
-        sent_fields = fields_of(sent)
-        arrived_fields = fields_of(arrived)
-        parts = [(item, arrived_fields.get(name), f"{label}.{name}") for name, item in sent_fields.items()]
-        if getattr(sent, "__pydantic_private__", None) or getattr(sent, "__dict__", {}).keys() - sent_fields.keys():
-            from .lost_attributes import refuse_lost_attributes  # Most classes have only fields.
-
-            refuse_lost_attributes(sent, arrived, label)
-    elif isinstance(sent, dict) and isinstance(arrived, dict) and len(sent) == len(arrived):
-        parts = [(*keys, f"a key of {label}") for keys in zip(sent, arrived, strict=True)]
-        parts += [(sent[key], item, f"{label}[{key!r}]") for key, item in zip(sent, arrived.values(), strict=True)]
-    elif isinstance(sent, _SEQUENCES) and isinstance(arrived, _SEQUENCES) and len(sent) == len(arrived):
-        if getattr(sent, "__dict__", None) and is_named_tuple(cls):
-            values.pack(sent)  # This refuses attributes that are not fields.
-        parts = [(*items, f"{label}[{index}]") for index, items in enumerate(zip(sent, arrived, strict=True))]
-    elif isinstance(sent, set | frozenset) and isinstance(arrived, set | frozenset) and sent == arrived:
-        arrived_items = {item: item for item in arrived}
-        parts = [(item, arrived_items[item], f"an item of {label}") for item in sent]
-    else:
-        return "" if _is_equal(sent, arrived) else _describe_change(sent, arrived, label)
-
-    differences = (difference(*part, is_same, loose) for part in parts)
-    return next(filter(None, differences), "")
-
-
-def _must_keep_class(value: Any, loose: Container[type]) -> bool:
-    """Return whether a value must arrive with its own class. An object of any other subclass arrives as its base."""
-    cls = type(value)
-    if cls in loose:
-        return is_converted(cls) and not isinstance(value, str | int | float | PurePath)
-    has_factory = isinstance(value, defaultdict) and isinstance(value.default_factory, type | None)
-    is_container = has_factory or is_named_tuple(cls) or isinstance(value, Counter | OrderedDict | deque)
-    return cls in BUILT_INS or is_container or is_converted(cls) or is_time_of_pandas(cls)
-
-
-def _is_equal(sent: Any, arrived: Any) -> bool:
-    """Compare two values that have no parts, including those for which `==` misses a change or invents one."""
-    if isinstance(sent, datetime | time) and isinstance(arrived, datetime | time):
-        # A time equals its offset. In the hour that the end of daylight saving time repeats, it equals no other zone.
-        sent_zone, arrived_zone = (getattr(moment.tzinfo, "key", None) for moment in (sent, arrived))
-        return sent.isoformat() == arrived.isoformat() and sent_zone == arrived_zone
-    if isinstance(sent, float | Decimal | PurePath) and str(sent) == str(arrived):  # NaN is not equal to itself.
-        return True
-    return bool(sent == arrived)
-
-
-def _describe_change(sent: Any, arrived: Any, label: str) -> str:
-    """Describe how two unequal values differ that cannot be compared part by part."""
-    if isinstance(sent, set | frozenset) and sent:
-        return f"the items of {label} would arrive as other values"
-    if type(sent) is not type(arrived):
-        return _describe_type_change(sent, arrived, label)
-    return f"{label} would arrive with another value"
-
-
-def _describe_type_change(sent: Any, arrived: Any, label: str) -> str:
-    return f"{label} is of type {type(sent).__name__}, and would arrive as {type(arrived).__name__}"

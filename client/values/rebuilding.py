@@ -7,7 +7,9 @@ from typing import Any, Final
 
 from ...common.errors import InvalidArgument
 from .converter import Converter
-from .plain_values import Fields, Reading, difference, is_model, to_plain
+from .differences import difference
+from .plain_values import Fields, Reading, is_model, to_plain
+from .translation import rebuild
 
 # A model's unset fields are left out if they have constant defaults ("needed"). If the model does not accept the values
 # of its own default factories, it may still work without any unset field ("set").
@@ -36,7 +38,7 @@ def convert_checked(
     for (keeps_classes, fields), reading in product(forms, readings):
         try:
             plain = to_plain(value, fields, keeps_classes)
-            if not (change := difference(value, converter.rebuild(plain, label, reading), label, loose=loose)):
+            if not (change := difference(value, rebuild(converter, plain, label, reading), label, loose=loose)):
                 return plain, reading
             refusal = InvalidArgument(change, _suggest_fix(value, converter))
         except (RecursionError, TypeError, ValueError) as error:

@@ -18,7 +18,9 @@ from ...common.errors import InvalidArgument
 from ...protocol.named_classes import ENUM, iterate_namesakes, keep_unknown_classes
 from ...protocol.values import pack, unpack, unpack_marked
 from .converter import find_converter
-from .plain_values import PACKED, SCALARS, can_travel, difference, fields_of, is_converted, refill, to_plain
+from .differences import difference
+from .plain_values import PACKED, SCALARS, can_travel, fields_of, is_converted, refill, to_plain
+from .translation import rebuild
 
 log = logging.getLogger("penstock")
 
@@ -114,7 +116,7 @@ class SavedTypes:
         if cls in _CONTAINERS:
             # A `Counter` or a named tuple has arrived with its class, but a set of dataclasses as a list.
             return refill(plain, parts) if isinstance(plain, cls) else cls(parts)
-        return find_converter(cls).rebuild(dict(parts) if shapes else plain, "the saved value", PACKED)
+        return rebuild(find_converter(cls), dict(parts) if shapes else plain, "the saved value", PACKED)
 
 
 def _parts_of(value: Any, cls: type) -> Any:

@@ -14,6 +14,7 @@ from typing import Any, Final, NamedTuple, cast
 
 from ...client.values.annotations import is_time_of_pandas
 from ...client.values.converter import ANY, Converter
+from ...client.values.differences import difference
 from ...client.values.plain_values import (
     BUILT_INS,
     COLLECTIONS,
@@ -22,7 +23,6 @@ from ...client.values.plain_values import (
     PACKED,
     SCALARS,
     can_travel,
-    difference,
     fields_of,
     is_record,
     to_plain,

@@ -6,9 +6,9 @@ CLASSES lets the pool *restore* its class. A `Reading` says how the pool reads a
 """
 
 import types
-from collections.abc import Collection, Container, Mapping
+from collections.abc import Callable, Collection, Container, Mapping
 from contextlib import suppress
-from functools import cached_property
+from functools import cache, cached_property
 from typing import Any, Final
 
 from ...client.values.converter import ANY, Converter
@@ -129,7 +129,14 @@ class Conversions:
         if value is None and name in self.nullable:  # People write `path: Path = None`.
             return None
         try:
-            return converter.rebuild(value, f"{self.task}: {name}", reading)
+            return _load_translation()(converter, value, f"{self.task}: {name}", reading)
         except InvalidArgument as error:
             blame_argument(error, name)
             raise
+
+
+@cache
+def _load_translation() -> Callable[[Converter, Any, str, Reading], Any]:
+    from ...client.values.translation import rebuild  # Most tasks have only plain values.
+
+    return rebuild

@@ -17,6 +17,7 @@ from typing import Any, Final
 from ...client.values.converter import Converter
 from ...client.values.plain_values import BUILT_INS, EVERYTHING, JSON, NEWER_FORMS, PACKED, can_travel, merge_parts
 from ...client.values.rebuilding import convert_checked
+from ...client.values.translation import rebuild
 from ...common.errors import InvalidArgument
 from ...protocol import values
 from .signature import Signature
@@ -77,7 +78,7 @@ class Decoder:
                 classes=frozenset({NEWER_FORMS, *(cls.__name__ for cls in returns.named_classes)})
             )
         try:
-            return returns.rebuild(plain, _ERROR_LABEL, reading._replace(is_json=True) if is_plain else reading)
+            return rebuild(returns, plain, _ERROR_LABEL, reading._replace(is_json=True) if is_plain else reading)
         except InvalidArgument as error:
             if not is_converted:
                 return _restore(returns, values.unpack(data), data)
@@ -93,7 +94,7 @@ class Decoder:
         if self.returns is not None and self.returns.has_enums and not self._is_typed and not values.is_marked(data):
             # A `StrEnum` or `IntEnum` in plain form has no mark. A result that does not fit was returned as it is.
             with suppress(InvalidArgument):
-                return merge_parts(value, self.returns.rebuild(value, "", PACKED), _pick_equal_enum)
+                return merge_parts(value, rebuild(self.returns, value, "", PACKED), _pick_equal_enum)
         return value
 
     def decode_argument(self, name: str, plain: Any) -> Any:

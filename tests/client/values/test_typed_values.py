@@ -16,7 +16,7 @@ import pydantic
 import pytest
 
 import penstock
-from penstock.client.values.plain_values import difference
+from penstock.client.values.differences import difference
 from penstock.compute.tasks.task import Task
 
 T = TypeVar("T")
