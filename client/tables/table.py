@@ -163,7 +163,7 @@ class Table(SyncMethods, BaseTable):
 
         Args:
             key: The key of the row.
-            value: The new value.
+            value: The new value. It keeps its classes, except that a NumPy integer becomes an `int`, as `add` needs.
             version: Write only if the row currently has this version. With 0, write only if the row does not exist.
             ttl: The duration after which the row is deleted. The default is the table's `ttl`.
             lease: A hold, a lock or a received message. The row is deleted when its lease ends.

@@ -72,7 +72,8 @@ def test_the_async_client_takes_a_generator(with_client, client, solver):
 def test_a_list_in_memory_repeats_a_spilled_generator(client, solver, options, monkeypatch):
     jobs = solver.options(**options).submit_many(client, refilled())
     monkeypatch.setattr(packed_jobs, "MEMORY_BYTES", 1 << 30)
-    assert solver.options(**options).submit_many(client, rows()).id == jobs.id
+    same_rows = [row | {"mesh": bytearray(row["mesh"])} for row in rows()]
+    assert solver.options(**options).submit_many(client, same_rows).id == jobs.id
     assert stored(jobs) == rows()
 
 

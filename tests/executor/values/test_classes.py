@@ -1,4 +1,4 @@
-"""The arguments and results of an executor's calls arrive as themselves, also if they are not pickled."""
+"""The arguments and results of calls and jobs arrive as themselves, also if they are not pickled."""
 
 from collections import Counter, defaultdict, namedtuple
 from datetime import datetime
@@ -30,6 +30,15 @@ def test_a_shared_executor_keeps_the_classes(broker, pickled, chunksize):
         results = executor.map(echo, VALUES, chunksize=chunksize, timeout=60)
         broker.run_tasks("q", allow=["*"])
         assert repr([*results]) == repr([*map(echo, VALUES)])
+
+
+def test_a_reader_that_does_not_know_the_task_gets_the_standard_classes(broker):
+    records = numpy.rec.array([(1, 2.5)], [("x", "i4"), ("y", "f8")])
+    task = penstock.task(queue="q")(echo)
+    client = broker.connect()
+    job = task.submit(client, [*VALUES, records])
+    broker.run_tasks("q", task)
+    assert repr(client.job(job.id).result(30)) == repr(echo([*VALUES, records]))
 
 
 def test_the_arguments_of_a_job_may_be_any_dictionary_with_any_strings_as_names(broker):
