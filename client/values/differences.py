@@ -90,7 +90,7 @@ def _describe_type_change(sent: Any, arrived: Any, label: str) -> str:
     return f"{label} is of type {type(sent).__name__}, and would arrive as {type(arrived).__name__}"
 
 
-# -- attributes that are not fields --------------------------------------------------------------------------------------
+# -- attributes that are not fields ------------------------------------------------------------------------------------
 
 
 def _refuse_lost_attributes(sent: Any, arrived: Any, label: str) -> None:

@@ -15,7 +15,6 @@ from contextlib import contextmanager
 from hashlib import sha256
 from typing import TYPE_CHECKING, Any
 
-from ...client.values.saved_types import SavedTypes
 from ...common.errors import (
     Interrupted,
     InvalidArgument,
@@ -41,6 +40,7 @@ if TYPE_CHECKING:
     from ...client import Client
     from ...client.connection.queue_ref import QueueRef
     from ...client.tracing import Tracing
+    from ...client.values.saved_types import SavedTypes
 
 # How long to retry saving a value during a broker outage. Giving up would make the job repeat finished work.
 RETRY_FOR_S = 365 * 86_400
@@ -217,12 +217,12 @@ class SavedValues:
 
     def value_of(self, saved: Saved) -> Any:
         """Rebuild what `find` or `save` has returned. Raises InvalidArgument if its class is unknown or has changed."""
-        return (self._cached_types or SavedTypes(None)).unpack(*saved)
+        return (self._cached_types or _load_types(None)).unpack(*saved)
 
     @property
     def _types(self) -> SavedTypes:
         with self._lock:
-            self._cached_types = self._cached_types or SavedTypes(self._read(SAVED_TYPES))
+            self._cached_types = self._cached_types or _load_types(self._read(SAVED_TYPES))
             return self._cached_types
 
     def _read(self, name: str) -> bytes | None:
@@ -479,3 +479,9 @@ def check_loop(name: str) -> None:
             f"the function of the step {name!r} is a coroutine function, and the task is not",
             "define the task with `async def`, and call `await job.step(...)`",
         ) from None
+
+
+def _load_types(data: bytes | None) -> SavedTypes:
+    from ...client.values.saved_types import SavedTypes  # Most jobs save nothing.
+
+    return SavedTypes(data)
