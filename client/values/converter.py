@@ -39,7 +39,7 @@ SEQUENCES: Final = (*_LISTS, *SETS, tuple, deque)
 JSON_SCALARS: Final = SCALARS - {bytes}
 
 _KEPT_TYPES: Final = {cls: frozenset({cls}) for cls in JSON_SCALARS} | {float: {float, int}, Any: JSON_SCALARS}
-_JSON_FORMS: Final = (*SCALARS, *_DICTS, *_LISTS, Any, object, typing.Union, typing.Literal)
+_JSON_FORMS: Final = (*JSON_SCALARS, *_DICTS, *_LISTS, Any, object, typing.Union, typing.Literal)
 
 
 def find_converter(annotation: Any) -> Converter:

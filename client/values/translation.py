@@ -26,6 +26,7 @@ from ...common.units import duration_ms
 from ...protocol.digits import WrittenFloat, drop_digits, has_digits
 from .annotations import find_required_keys, is_named_tuple, is_time_of_pandas, is_typed_dict
 from .converter import ANY, DICT_SUBCLASSES, MAPPINGS, SEQUENCES, SETS, TIMES, Converter
+from .durations import read_exact_duration
 from .plain_values import (
     BUILT_INS,
     COLLECTIONS,
@@ -309,11 +310,11 @@ def _read_scalar(converter: Converter, reading: Reading, plain: Any) -> Any:
 
 
 def _read_time(converter: Converter, reading: Reading, plain: Any) -> Any:
-    """Convert to a time or a duration. A number is in seconds, and is rounded to milliseconds except in an event."""
+    """Convert to a time or a duration. A number is in seconds, and one from Python is rounded to milliseconds."""
     cls: Any = converter.cls
     base: Any = next(base for base in TIMES if issubclass(cls, base))
-    if base is timedelta and type(plain) in (int, float) and reading.is_event:
-        plain = timedelta(seconds=plain)
+    if base is timedelta and reading.is_written and (duration := read_exact_duration(plain)) is not None:
+        plain = duration
     elif base is timedelta and type(plain) in (str, int, float):
         try:
             plain = timedelta(milliseconds=duration_ms(plain, "a duration"))

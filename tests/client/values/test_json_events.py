@@ -270,6 +270,16 @@ def test_a_decimal_gets_the_digits_of_a_number(timed, base):
     assert (type(price.weight), type(price.other[0])) == (float, float)
 
 
+@pytest.mark.parametrize("duration", [timedelta(seconds=-90), timedelta(days=400, microseconds=5), timedelta(0)])
+def test_a_duration_is_read_exactly_in_the_forms_that_programs_write(carry, duration):
+    for form in (
+        duration.total_seconds(),
+        str(duration),
+        pydantic.TypeAdapter(timedelta).dump_python(duration, mode="json"),
+    ):
+        assert carry(form).json(timedelta) == duration
+
+
 @dataclasses.dataclass
 class Flat:
     count: int

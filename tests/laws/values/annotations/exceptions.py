@@ -1,5 +1,6 @@
 """The cases in which Penstock may deliver less than pydantic, each with its reason. A warning is never one of them."""
 
+import dataclasses
 import json
 from datetime import timedelta
 from fractions import Fraction
@@ -19,9 +20,9 @@ def is_excused(case: Case, module: ModuleType, path: str, outcome: Outcome) -> b
     """Return whether a refusal or a changed value is one of the exceptions."""
     if outcome.refusal:
         return _has_no_form(module.VALUE, path) or (_has_union(case) and "would arrive as" in outcome.refusal)
-    if path not in JSON_PATHS:
+    if path not in JSON_PATHS and not _has_set_of_records(module.VALUE):
         return False
-    if _has_union(case) and _is_other_member(module, path, outcome):
+    if path in JSON_PATHS and _has_union(case) and _is_other_member(module, path, outcome):
         return True
     return _has_abstract_set(case) and _describe_as_json(outcome.value, path) == _describe_as_json(module.VALUE, path)
 
@@ -53,6 +54,12 @@ def _to_json(value: object) -> object:
         return json.loads(encode_event(value)[0])
     except TypeError, ValueError:  # JSON has no bytes, and no tuples as keys.
         return value
+
+
+def _has_set_of_records(value: object) -> bool:
+    """Return whether a value has a set of dataclasses, which is a list in a job's body, as in JSON."""
+    sets = (part for part in walk(value) if isinstance(part, frozenset))
+    return any(dataclasses.is_dataclass(item) for items in sets for item in items)
 
 
 def _has_abstract_set(case: Case) -> bool:

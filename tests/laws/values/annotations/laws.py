@@ -6,7 +6,7 @@ from pathlib import Path
 
 import penstock.testing
 
-from .control import describe, drop_zone, is_carried, load_module
+from .control import describe, drop_zone, is_carried, load_module, write_json
 from .exceptions import is_excused
 from .forms import draw_case
 from .odd_forms import draw_plain_case, draw_unknown_case
@@ -43,10 +43,11 @@ def check_carried(courier: Courier, seed: int, number: int) -> Iterator[tuple[st
     case = draw_carried_case(seed, number)
     module = load_module(f"carried_{number}", case.source)
     for path in PATHS:
-        outcome = courier.send(case, module, path)
+        outcome = courier.send(case, module, path, write_json(case) if path == "text" else b"")
         if _has_arrived(module.VALUE, outcome, path) and not outcome.warnings:
             continue
-        if outcome.crash or outcome.warnings or not is_excused(case, module, path, outcome):
+        has_warning = outcome.warnings and not outcome.refusal  # The failure of a job is logged.
+        if outcome.crash or has_warning or not is_excused(case, module, path, outcome):
             yield "carried", _format_violation(case, number, path, outcome)
 
 
@@ -64,7 +65,7 @@ def check_unknown(courier: Courier, seed: int, number: int) -> Iterator[tuple[st
     case = draw_unknown_case(Draw(f"{seed} {number} unknown", str(number)))
     module = load_module(f"unknown_{number}", case.source)
     for path in PATHS:
-        outcome = courier.send(case, module, path)
+        outcome = courier.send(case, module, path, json.dumps(module.VALUE, default=vars).encode())
         if outcome.crash:
             yield "unknown", _format_violation(case, number, path, outcome)
 

@@ -10,7 +10,7 @@ from penstock.client.jobs.written import mark_as_text
 from penstock.common.warnings import warn_once
 from penstock.protocol.digits import parse_exactly
 
-from .control import load_module, write_json
+from .control import load_module
 from .source import Case
 
 JSON_PATHS = ("event", "text")
@@ -47,24 +47,25 @@ class Courier:
         self._producer = client.producer("events")
         self._consumer = client.consumer("events")
 
-    def send(self, case: Case, module: ModuleType, path: str) -> Outcome:
+    def send(self, case: Case, module: ModuleType, path: str, text: bytes = b"") -> Outcome:
+        """Send the value along one path. `text` is its JSON, for the path "text"."""
         self._log.flush()
         warn_once.cache_clear()
         try:
-            outcome = self._send_event(module) if path == "event" else self._send_job(case, module, path)
+            outcome = self._send_event(module) if path == "event" else self._send_job(case, module, path, text)
         except Exception as error:
             report = f"{type(error).__name__}: {error}"
             outcome = Outcome(refusal=report) if _is_refusal(error, path) else Outcome(crash=report)
         return outcome._replace(warnings=tuple(record.getMessage() for record in self._log.buffer))
 
-    def _send_job(self, case: Case, module: ModuleType, path: str) -> Outcome:
+    def _send_job(self, case: Case, module: ModuleType, path: str, text: bytes) -> Outcome:
         source = f"{case.header}from {module.__name__} import *\nRECEIVED = []\n{TASKS[path].format(hint=case.hint)}"
         tasks = load_module(f"{module.__name__}_{path}", source)
         self._task_count += 1
         queue = f"jobs{self._task_count // TASKS_PER_QUEUE}"
         task = penstock.task(queue=queue, name=tasks.__name__, max_failures=1, typed=case.is_typed or None)(tasks.run)
         if path == "text":
-            arguments = {"value": parse_exactly(write_json(case))}
+            arguments = {"value": parse_exactly(text)}
             options = mark_as_text(queue, arguments, {"task": task.name, "create": True, "max_failures": 1})
             job = self._client.submit(queue, arguments, **options)
         else:
