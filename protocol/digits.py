@@ -7,8 +7,11 @@ body has floats, and the header DIGITS has the text of each number that its floa
 import json
 import re
 from collections.abc import Callable, Iterator
+from functools import lru_cache
 from itertools import count
-from typing import Any, Self
+from typing import Any, Final, Self
+
+LONG_TEXT: Final = 10_000
 
 
 class WrittenFloat(float):
@@ -34,7 +37,9 @@ def parse_float(text: str) -> float:
 
 def parse_exactly(text: str | bytes, **options: Any) -> Any:
     """Parse JSON like `json.loads`, which takes the `options`, but keep the digits of its numbers."""
-    return json.loads(text, parse_float=parse_float, **options)
+    # The numbers of a long text often repeat, for example if they are rounded.
+    parse = parse_float if len(text) < LONG_TEXT else lru_cache(maxsize=4096)(parse_float)
+    return json.loads(text, parse_float=parse, **options)
 
 
 def dump_exactly(value: Any, **options: Any) -> str:
@@ -53,7 +58,7 @@ def format_digits(value: Any) -> str:
     The header has a word POSITION:TEXT for each `WrittenFloat`. The position counts all floats of the arguments.
     """
     numbers = enumerate(_iter_floats(value))
-    return " ".join([f"{position}:{number}" for position, number in numbers if type(number) is WrittenFloat])
+    return " ".join([f"{position}:{number._text}" for position, number in numbers if type(number) is WrittenFloat])
 
 
 def restore_digits(value: Any, header: Any) -> Any:

@@ -375,7 +375,9 @@ def _read_union(converter: Converter, reading: Reading, plain: Any) -> Any:
         with suppress(ValueError):
             value = _read(member, reading, plain, is_member=True)
             # A member such as an unknown class accepts every value, but must not take that of another member.
-            if value is not plain or member.check is not None or member.is_instance(value) or member.has_shape(value):
+            classes = member.members if member.is_union else [member]  # An alias may stand for another union.
+            fits = any(inner.is_instance(value) or inner.has_shape(value) for inner in classes)
+            if value is not plain or member.check is not None or fits:
                 return value
     if not reading.is_written and any(member.is_newer_form for member in members):
         return converter.restore(plain, reading.classes)

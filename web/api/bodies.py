@@ -5,6 +5,7 @@ import re
 from base64 import b64encode
 from codecs import BOM_UTF8, BOM_UTF16_BE, BOM_UTF16_LE
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass
 from hashlib import sha256
 from typing import Annotated, Any, Final
@@ -12,11 +13,12 @@ from typing import Annotated, Any, Final
 import msgpack
 from fastapi import Depends, Header, Request, Response
 
+from ...client.jobs.written import mark_as_text
 from ...client.messages.message import BaseMessage
 from ...client.types.headers import TRACE, TRACE_STATE, trace_id
 from ...common.errors import ProtocolError, TooLarge
 from ...protocol import values
-from ...protocol.digits import parse_exactly
+from ...protocol.digits import drop_digits, parse_exactly
 from ...protocol.plain_bytes import strip_classes
 from ..errors import Malformed
 from ..plain import run_conversion
@@ -51,9 +53,19 @@ def accepts(request: Request, kind: str) -> bool:
     return kind in request.headers.get("accept", "")
 
 
-async def read_arguments(request: Request) -> Any:
-    """Parse a job's arguments like `read_value`, but keep the digits of their numbers for a `Decimal`."""
-    return await read_value(request, parse_exactly)
+async def read_job(request: Request, queue: str, options: dict[str, Any]) -> tuple[Any, dict[str, Any]]:
+    """Return the arguments in the request body, and the options with which the task's annotations convert them."""
+    arguments = await read_value(request, parse_exactly)
+    if isinstance(arguments, bytes):  # msgpack's bytes are not arguments, but a plain message.
+        return arguments, options
+
+    def split_digits() -> tuple[Any, dict[str, Any]]:
+        text_options = mark_as_text(queue, arguments, options)
+        with suppress(RecursionError):
+            return drop_digits(arguments), text_options  # Plain floats are packed much faster.
+        return arguments, text_options
+
+    return await run_conversion(len(await request.body()), split_digits)
 
 
 async def read_value(request: Request, loads: Callable[[bytes], Any] = json.loads) -> Any:
@@ -65,7 +77,7 @@ async def read_value(request: Request, loads: Callable[[bytes], Any] = json.load
         raise TooLarge(size, "send it with the Python client")
 
     try:
-        return values.unpack(body) if is_packed else loads(body)
+        return values.unpack(body) if is_packed else await run_conversion(len(body), lambda: loads(body))
     except (ValueError, RecursionError, ProtocolError) as error:
         name = "msgpack" if is_packed else "JSON"
         raise Malformed(f"the body is not valid {name}: {error}", f"send JSON, or {MSGPACK}") from error

@@ -8,7 +8,6 @@ from starlette.requests import ClientDisconnect
 
 from ...client.jobs.call import TTL_OVER
 from ...client.jobs.outcomes import JobOutcome
-from ...client.jobs.written import mark_as_text
 from ...common.errors import InvalidArgument, JobFailed, PenstockError, Timeout
 from ...protocol.headers import HTTP_CALL
 from ...protocol.job_status import REFUSED_CALL, JobStatus
@@ -26,7 +25,7 @@ from .bodies import (
     check_result_size,
     get_trace_headers,
     make_packed_response,
-    read_arguments,
+    read_job,
 )
 from .jobs import JOB_OPTIONS
 from .kinds import WAIT_MAX_MS, QueryOptions, QueueName
@@ -61,9 +60,8 @@ async def call(
     The broker counts a call with refused arguments as done. During a deploy, a refused call goes to a running pool with
     another version of the task, if that version may accept it.
     """
-    arguments = await _read_arguments(request, name)
     wait_s = options.pop("wait", WAIT_MAX_MS / 1000)
-    options = mark_as_text(name, arguments, {"max_failures": 1, **options})
+    arguments, options = await _read_call(request, name, {"max_failures": 1, **options})
     headers = {**get_trace_headers(request), HTTP_CALL: True}
     caller = caller_of(request)
 
@@ -90,15 +88,15 @@ async def call(
     return response
 
 
-async def _read_arguments(request: Request, queue: str) -> dict[str, Any]:
-    """Return the arguments of a call. Raise an error if the request cannot be a call of any task."""
+async def _read_call(request: Request, queue: str, options: dict[str, Any]) -> tuple[dict[str, Any], dict[str, Any]]:
+    """Return a call's arguments and options. Raise an error if the request cannot be a call of any task."""
     if "idempotency-key" in request.headers:
         hint = f"post to /v1/queues/{queue}/jobs instead"
         raise Malformed("a call keeps no result, so it cannot have an Idempotency-Key", hint)
-    arguments = await read_arguments(request)
+    arguments, options = await read_job(request, queue, options)
     if not isinstance(arguments, dict):
         raise InvalidArgument("the arguments are not named", 'send an object, such as {"text": "hello"}')
-    return arguments
+    return arguments, options
 
 
 async def _wait_for_outcome(job: CallJob, request: Request, wait_s: float) -> JobOutcome:

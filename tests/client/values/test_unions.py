@@ -103,3 +103,18 @@ def test_a_required_key_in_a_string_annotation_may_still_be_missing_as_in_earlie
     client.producer("events").send_json({"level": 1}).wait()
     message = client.consumer("events").receive(5)
     assert message.json(Draft) == message.json(Draft | None) == message.json(Draft | Order) == {"level": 1}
+
+
+def test_a_member_of_an_enum_fits_a_union_inside_an_alias(broker, client):
+    class Level(enum.IntEnum):
+        HIGH = 2
+
+    type Levels = Level | list[Level]
+
+    @task(queue="levels", typed=True)
+    def name(level: Decimal | Levels) -> str:
+        return repr(level)
+
+    job = name.submit(client, Level.HIGH)
+    broker.run_tasks("levels", name)
+    assert job.result(60) == repr(Level.HIGH)
