@@ -3,12 +3,14 @@
 import asyncio
 import dataclasses
 import functools
+import json
 import sys
 import types
 
 import pytest
 
 import penstock
+from penstock.client.values.json_events import encode_event
 from penstock.compute.loading.task_module import load_handlers
 from penstock.compute.pool.config import PoolConfig, plan_of_tasks
 from penstock.compute.tasks.handler_sources import check_handlers, create_sources
@@ -27,7 +29,7 @@ class Recorder:
         self.sent = []
 
     def send_json(self, event, key):
-        self.sent.append((event, key))
+        self.sent.append((json.loads(encode_event(event)[0]), key))
 
 
 class AsyncRecorder(Recorder):
