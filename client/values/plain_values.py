@@ -104,10 +104,9 @@ def to_plain(value: Any, fields: Fields = "all", keeps_classes: bool = False) ->
     if is_record(cls) and not is_model(cls) and not isinstance(value, Enum):
         return {name: to_plain(item, fields, keeps_classes) for name, item in fields_of(value).items()}
     if isinstance(value, (Enum, *AS_STRINGS)):
-        is_kept = keeps_classes and can_travel(value)
-        return value if is_kept else to_plain(value.value) if isinstance(value, Enum) else str(value)
+        return value if keeps_classes and can_travel(value) else _to_plain_scalar(value)
     if is_time_of_pandas(cls) and not keeps_classes and can_travel(value, values.pack_plain):
-        return value.to_pydatetime() if hasattr(value, "tzinfo") else value.to_pytimedelta()
+        return _to_plain_scalar(value)
 
     convert = partial(to_plain, fields=fields, keeps_classes=keeps_classes)
     if is_model(cls):
@@ -129,6 +128,12 @@ def to_plain(value: Any, fields: Fields = "all", keeps_classes: bool = False) ->
         if keeps_classes or is_plain_set or isinstance(value, deque):
             return refill(value, items)
     return tuple(items) if isinstance(value, tuple) else items
+
+
+def _to_plain_scalar(value: Any) -> Any:
+    if is_time_of_pandas(type(value)):
+        return value.to_pydatetime() if hasattr(value, "tzinfo") else value.to_pytimedelta()
+    return to_plain(value.value) if isinstance(value, Enum) else str(value)
 
 
 def refill(container: Any, items: Iterable[Any]) -> Any:
