@@ -57,7 +57,7 @@ def test_the_cached_head_of_an_array_changes_nothing():
     random = Random(2)
     for array in [value for value in GOOD if type(value) is np.ndarray] * 10:
         data = b"".join(arrays.array_buffers(array))
-        assert msgpack.unpackb(values.pack(array)).data == data
+        assert msgpack.unpackb(values.pack_plain(array)).data == data
         for found in (arrays.unpack_array(data), arrays.unpack_array(data)):
             np.testing.assert_array_equal(found, array, strict=True)
             assert found.flags.writeable
