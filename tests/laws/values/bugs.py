@@ -23,8 +23,6 @@ def read_plainly(right, body, *arguments):
 
 FIRST = bug("a class loses its slots and aliases", {"penstock.capture.objects.reducers.complete_class": do_nothing})
 EDITED = bug("declarations do not count", {"penstock.capture.fingerprint.list_declarations": list_nothing})
-TASK = bug(
-    "an enum loses its class silently", {"penstock.compute.tasks.typed_results.Decoder._warn_of_enum": do_nothing}
-)
+TASK = bug("an enum loses its class silently", {"penstock.protocol.values._split_with_class": do_nothing})
 EVENT = bug("events stay plain", {"penstock.client.values.event_reader.read_event": read_plainly})
 CARRIED = bug("a job does not name its classes", {"penstock.protocol.headers.format_classes": name_nothing})
