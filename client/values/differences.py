@@ -31,6 +31,8 @@ def difference(
     cls = type(sent)
     if cls is not type(arrived) and _must_keep_class(sent, loose):
         return _describe_type_change(sent, arrived, label)
+    if cls is deque and cls not in loose and sent.maxlen != arrived.maxlen:
+        return f"{label} would arrive without its maxlen"
 
     # Split the values into parts to compare. Each part is what was sent, what has arrived, and their label.
     if is_record(cls):

@@ -1,10 +1,11 @@
 """A named tuple, `Counter` or `OrderedDict` arrives with its class only if the sender has passed one."""
 
-from collections import Counter, defaultdict
+from collections import Counter, defaultdict, deque
 from dataclasses import dataclass
 from typing import NamedTuple
 
 import numpy
+import pydantic
 import pytest
 
 from penstock import task
@@ -118,3 +119,15 @@ def test_a_defaultdict_keeps_its_class(broker, client):
         return type(counts).__name__
 
     assert run(broker, client, total, defaultdict(int)).result() == "defaultdict"
+
+
+def test_a_deque_in_a_model_keeps_its_maximum_length(broker, client):
+    class Window(pydantic.BaseModel):
+        values: deque[float]
+
+    def slide(window: Window) -> Window:
+        window.values.append(3.0)
+        return window
+
+    values = run(broker, client, slide, Window(values=deque([1.0, 2.0], 2))).result().values
+    assert (values, values.maxlen) == (deque([2.0, 3.0]), 2)
