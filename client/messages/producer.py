@@ -769,12 +769,12 @@ class Producer(SyncMethods, BaseProducer[Receipt], Closing):
     ) -> Receipt:
         """Send a value as JSON, with the header `content-type`, and return a receipt. `Message.json` reads it.
 
-        The value may contain dataclasses, pydantic models, enums, sets, UUIDs, decimals, paths, dates and times. A
-        `timedelta` becomes seconds. pydantic writes its own models and dataclasses, with aliases and computed fields.
-        The names of time zones go into the header `penstock.zones`.
+        The value may contain dataclasses, pydantic models, enums, sets, UUIDs, decimals, paths, dates, times and
+        NumPy's numbers. A `timedelta` becomes seconds. pydantic writes its own models and dataclasses, with their
+        aliases, serializers and computed fields. The names of time zones go into the header `penstock.zones`.
 
         `headers`, `key` and `options` are as for `send`. Raises `InvalidArgument` if JSON cannot represent `value`, as
-        with NaN, or if its own class would read it as another value, as with a `SecretStr`.
+        with NaN, or if a part would be lost although its class does not declare so, as with a `SecretStr`.
         """
         try:
             body, zones = _json_encoder.encode(value)

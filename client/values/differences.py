@@ -3,7 +3,8 @@
 import dataclasses
 import pickle
 from collections import Counter, OrderedDict, defaultdict, deque
-from collections.abc import Callable, Container
+from collections.abc import Callable, Container, Mapping
+from contextlib import suppress
 from datetime import datetime, time
 from decimal import Decimal
 from pathlib import PurePath
@@ -11,19 +12,29 @@ from typing import Any, Final
 
 from ...common.errors import InvalidArgument
 from ...protocol import values
+from ...protocol.time_zones import split_zone
 from .annotations import is_named_tuple, is_time_of_pandas
 from .plain_values import BUILT_INS, EVERYTHING, fields_of, is_converted, is_model, is_record, validate_model
 
 _SEQUENCES: Final = (list, tuple, deque)
 
+type IsSame = Callable[[Any, Any], bool]
+type ChooseComparisons = Callable[[Any], Mapping[str, IsSame]]
+
 
 def difference(
-    sent: Any, arrived: Any, label: str, is_same: Callable[[Any, Any], bool] | None = None, loose: Container[type] = ()
+    sent: Any,
+    arrived: Any,
+    label: str,
+    is_same: IsSame | None = None,
+    loose: Container[type] = (),
+    choose_comparisons: ChooseComparisons | None = None,
 ) -> str:
     """Describe the first part of `sent` that differs in `arrived`, or return "" if there is none.
 
     `label` names the value in the description. A part also counts as equal if `is_same` returns true for it. A part
     whose class is in `loose` may arrive as an equal value of another class, unless it is an object such as a `Decimal`.
+    `choose_comparisons` gets each dataclass or model, and returns what replaces `is_same` in some of its fields.
     """
     if sent is arrived or (is_same is not None and is_same(sent, arrived)):
         return ""
@@ -34,14 +45,11 @@ def difference(
     if cls is deque and cls not in loose and sent.maxlen != arrived.maxlen:
         return f"{label} would arrive without its maxlen"
 
-    # Split the values into parts to compare. Each part is what was sent, what has arrived, and their label.
     if is_record(cls):
-        sent_fields = fields_of(sent)
-        arrived_fields = fields_of(arrived)
-        parts = [(item, arrived_fields.get(name), f"{label}.{name}") for name, item in sent_fields.items()]
-        if getattr(sent, "__pydantic_private__", None) or getattr(sent, "__dict__", {}).keys() - sent_fields.keys():
-            _refuse_lost_attributes(sent, arrived, label)
-    elif isinstance(sent, dict) and isinstance(arrived, dict) and len(sent) == len(arrived):
+        return _compare_records(sent, arrived, label, is_same, loose, choose_comparisons)
+
+    # Split the values into parts to compare. Each part is what was sent, what has arrived, and their label.
+    if isinstance(sent, dict) and isinstance(arrived, dict) and len(sent) == len(arrived):
         parts = [(*keys, f"a key of {label}") for keys in zip(sent, arrived, strict=True)]
         parts += [(sent[key], item, f"{label}[{key!r}]") for key, item in zip(sent, arrived.values(), strict=True)]
     elif isinstance(sent, _SEQUENCES) and isinstance(arrived, _SEQUENCES) and len(sent) == len(arrived):
@@ -54,8 +62,30 @@ def difference(
     else:
         return "" if _is_equal(sent, arrived) else _describe_change(sent, arrived, label)
 
-    differences = (difference(*part, is_same, loose) for part in parts)
+    differences = (difference(*part, is_same, loose, choose_comparisons) for part in parts)
     return next(filter(None, differences), "")
+
+
+def _compare_records(
+    sent: Any,
+    arrived: Any,
+    label: str,
+    is_same: IsSame | None,
+    loose: Container[type],
+    choose: ChooseComparisons | None,
+) -> str:
+    """Describe the first field of a dataclass or model that differs, like `difference`."""
+    sent_fields = fields_of(sent)
+    arrived_fields = fields_of(arrived)
+    if getattr(sent, "__pydantic_private__", None) or getattr(sent, "__dict__", {}).keys() - sent_fields.keys():
+        _refuse_lost_attributes(sent, arrived, label)
+
+    comparisons = choose(sent) if choose else {}
+    for name, item in sent_fields.items():
+        is_same_field = comparisons.get(name, is_same)
+        if change := difference(item, arrived_fields.get(name), f"{label}.{name}", is_same_field, loose, choose):
+            return change
+    return ""
 
 
 def _must_keep_class(value: Any, loose: Container[type]) -> bool:
@@ -72,11 +102,19 @@ def _is_equal(sent: Any, arrived: Any) -> bool:
     """Compare two values that have no parts, including those for which `==` misses a change or invents one."""
     if isinstance(sent, datetime | time) and isinstance(arrived, datetime | time):
         # A time equals its offset. In the hour that the end of daylight saving time repeats, it equals no other zone.
-        sent_zone, arrived_zone = (getattr(moment.tzinfo, "key", None) for moment in (sent, arrived))
-        return sent.isoformat() == arrived.isoformat() and sent_zone == arrived_zone
+        has_same_zone = sent.tzinfo is arrived.tzinfo or _find_zone_name(sent) == _find_zone_name(arrived)
+        return has_same_zone and sent.isoformat() == arrived.isoformat()
     if isinstance(sent, float | Decimal | PurePath) and str(sent) == str(arrived):  # NaN is not equal to itself.
         return True
     return bool(sent == arrived)
+
+
+def _find_zone_name(moment: datetime | time) -> str:
+    """Return the name of a time's zone, or "" if it has none or merely labels a fixed offset."""
+    with suppress(InvalidArgument):
+        kind, name = split_zone(moment) or ("", "")
+        return "" if kind == "timezone" else name
+    return ""
 
 
 def _describe_change(sent: Any, arrived: Any, label: str) -> str:

@@ -1,10 +1,11 @@
 """Writes typed events as JSON for `Producer.send_json`, and refuses those that would silently lose something.
 
 The reader may be another program, so an event may be one that its own class cannot read. But that class must not read
-it as another value.
+it as another value, unless its author has declared so with a serializer or an excluded field.
 """
 
 import json
+import math
 import sys
 from collections import deque
 from collections.abc import Iterator
@@ -16,10 +17,12 @@ from typing import Any, Final
 from ...common.errors import InvalidArgument
 from .converter import JSON_SCALARS, find_converter
 from .differences import difference
+from .event_declarations import choose_comparisons, select_sent_fields
+from .event_models import convert_number, dump_model, find_serializer, has_nan
 from .event_reader import read_event
 from .event_zones import format_zones
 from .flat_events import find_flat_class
-from .plain_values import AS_STRINGS, COLLECTIONS, EVERYTHING, cache_by_class, fields_of, is_record
+from .plain_values import AS_STRINGS, COLLECTIONS, EVERYTHING, fields_of, is_record
 
 JSON_TYPES: Final = JSON_SCALARS | {list, dict}
 CHANGE_HINT: Final = (
@@ -58,7 +61,8 @@ def encode_event(event: Any) -> tuple[bytes, str]:
     _refuse_secrets(parts, text)
     zones = format_zones([part for part in parts if isinstance(part, datetime | time)], text)
     if is_record(cls):
-        _refuse_change(event, body, zones, parts)
+        _refuse_change(event, body, zones)
+        _refuse_null_for_nan(parts, text)
         return body, zones
 
     for part in _walk(event, enters_records=False):
@@ -91,33 +95,13 @@ def _convert(value: Any) -> Any:
     if isinstance(value, set | frozenset | deque):
         return [*value]
     if not is_record(type(value)):
-        raise TypeError(f"Object of type {type(value).__name__} is not JSON serializable")
-    if (serializer := _find_serializer(type(value))) is None:
-        return fields_of(value)
-
-    # Only the form for a round trip can be read back, but it lacks the computed fields.
-    dump = getattr(value, "model_dump", None) or (lambda **options: serializer.to_python(value, **options))
-    return _add_missing(dump(mode="json", by_alias=True, round_trip=True), dump(mode="json", by_alias=True))
+        return convert_number(value)
+    return dump_model(value) if find_serializer(type(value)) else fields_of(value)
 
 
 _OPTIONS: Final[dict[str, Any]] = {"allow_nan": False, "ensure_ascii": False, "separators": (",", ":")}
 _encode: Final = json.JSONEncoder(default=_convert, **_OPTIONS).encode
 _encode_plain: Final = json.JSONEncoder(**_OPTIONS).encode
-
-
-@cache_by_class
-def _find_serializer(cls: type) -> Any:
-    return vars(cls).get("__pydantic_serializer__")
-
-
-def _add_missing(plain: Any, fuller: Any) -> Any:
-    """Return `plain` with the keys that only `fuller` has, at any depth."""
-    if plain == fuller or type(plain) is not type(fuller):
-        return plain
-    if type(plain) is dict:
-        return fuller | {key: _add_missing(item, fuller.get(key)) for key, item in plain.items()}
-    has_same_items = type(plain) is list and len(plain) == len(fuller)
-    return [*map(_add_missing, plain, fuller, strict=True)] if has_same_items else plain
 
 
 def _convert_keys(value: Any) -> Any:
@@ -137,13 +121,13 @@ def _convert_keys(value: Any) -> Any:
 
 
 def _walk(value: Any, enters_records: bool = True) -> Iterator[Any]:
-    """Yield a value and all its parts that are not plain scalars, in the order of their JSON."""
+    """Yield a value and all its sent parts, in the order of their JSON, except the scalars that JSON can hold."""
     yield value
-    parts = fields_of(value) if enters_records and is_record(type(value)) else value
+    parts = select_sent_fields(value) if enters_records and is_record(type(value)) else value
     if isinstance(parts, dict):
         parts = [part for pair in parts.items() for part in pair]
     for part in parts if isinstance(parts, (*COLLECTIONS, deque)) else ():
-        if type(part) not in JSON_SCALARS:
+        if type(part) not in JSON_SCALARS or (type(part) is float and not math.isfinite(part)):
             yield from _walk(part, enters_records)
 
 
@@ -151,27 +135,36 @@ def _refuse_secrets(parts: list[Any], text: str) -> None:
     """Refuse an event in whose JSON pydantic has masked a secret. A serializer of the model may have revealed it."""
     secret_class = getattr(sys.modules.get("pydantic.types"), "_SecretBase", ())
     for part in parts:
-        if isinstance(part, secret_class) and str(part) and _encode_plain(str(part)) in text:
+        mask = isinstance(part, secret_class) and sys.modules["pydantic_core"].to_jsonable_python(part)
+        if mask and _encode_plain(mask) in text:
             raise InvalidArgument(
-                f"the event has a {type(part).__name__}, which would arrive as {part}",
+                f"the event has a {type(part).__name__}, which would arrive as {mask}",
                 "to send the secret, give its field the type str; otherwise leave it out of the event",
             )
 
 
-def _refuse_change(record: Any, body: bytes, zones: str, parts: list[Any]) -> None:
+def _refuse_null_for_nan(parts: list[Any], text: str) -> None:
+    """Refuse an event in whose JSON pydantic has written null for NaN. A serializer may have replaced NaN before."""
+    if "null" not in text or all(map(math.isfinite, (part for part in parts if isinstance(part, float)))):
+        return
+    for part in parts:
+        if find_serializer(type(part)) and has_nan(part):
+            raise InvalidArgument(
+                f"{type(part).__name__} has NaN or an infinite number, which would arrive as null",
+                "replace it with None, in a field of the type `float | None`",
+            )
+
+
+def _refuse_change(record: Any, body: bytes, zones: str) -> None:
     """Refuse a dataclass or model that its own class would read as another value."""
     name = type(record).__name__
     try:
         arrived = read_event(body, type(record), zones)
-    except Exception as error:  # A validator or `__post_init__` may raise anything.
-        # Such a reader gets this error, and other readers get all the data, unless a field is left out.
-        fields = (field for part in parts for field in getattr(type(part), "__pydantic_fields__", {}).values())
-        if any(field.exclude and field.is_required() for field in fields):
-            raise InvalidArgument(f"{name} has an excluded field, so {error}", CHANGE_HINT) from error
-        return
+    except Exception:  # A validator or `__post_init__` may raise anything.
+        return  # Such a reader gets this error, and other readers get all that the class writes.
 
-    is_equal = not difference(record, arrived, name, loose=EVERYTHING)
-    if not is_equal and (change := difference(record, arrived, name, _is_other_form, EVERYTHING)):
+    is_equal = not difference(record, arrived, name, None, EVERYTHING, choose_comparisons)
+    if not is_equal and (change := difference(record, arrived, name, _is_other_form, EVERYTHING, choose_comparisons)):
         raise InvalidArgument(change, CHANGE_HINT)
 
 
@@ -180,5 +173,8 @@ def _is_other_form(sent: Any, arrived: Any) -> bool:
     if type(arrived) not in JSON_TYPES:
         return type(sent) in (str, list, dict)
     with suppress(TypeError, ValueError):
-        return bool(json.loads(_dump(sent)) == arrived)
+        if json.loads(_dump(sent)) == arrived:
+            return True
+    with suppress(KeyError, TypeError, ValueError):  # In a model, a duration or a time in UTC has pydantic's form.
+        return bool(sys.modules["pydantic_core"].to_jsonable_python(sent, fallback=convert_number) == arrived)
     return False

@@ -103,22 +103,23 @@ def _find_value(members: list[Converter], key: str) -> list[Converter]:
 def _list_keys(record: Converter) -> dict[str, Converter | None]:
     """Return the converter for each key that a class writes, or None for a computed field."""
     fields = getattr(record.cls, "__pydantic_fields__", {})
-    keys: dict[str, Converter | None] = dict.fromkeys(_list_computed_keys(record.cls))
+    keys: dict[str, Converter | None] = dict.fromkeys(list_computed_keys(record.cls).values())
     for name, converter in record.fields.items():
         keys[getattr(fields.get(name), "serialization_alias", None) or name] = converter
     return keys
 
 
-def _list_computed_keys(cls: Any) -> list[str]:
+def list_computed_keys(cls: Any) -> dict[str, str]:
+    """Return the key in JSON for the name of each computed field."""
     computed_fields = cls.__pydantic_decorators__.computed_fields if hasattr(cls, "__pydantic_decorators__") else {}
-    return [field.info.alias or name for name, field in computed_fields.items()]
+    return {name: field.info.alias or name for name, field in computed_fields.items()}
 
 
 @cache_by_class
 def _find_output_keys(cls: Any) -> dict[str, str | None]:
     """Return the keys that a class of pydantic writes but does not read, each with the key that it reads, or None."""
     config = getattr(cls, "model_config", None) or getattr(cls, "__pydantic_config__", {})
-    output_keys: dict[str, str | None] = dict.fromkeys(_list_computed_keys(cls))
+    output_keys: dict[str, str | None] = dict.fromkeys(list_computed_keys(cls).values())
     read_keys = set()
     for name, field in getattr(cls, "__pydantic_fields__", {}).items():
         alias = (field.validation_alias if config.get("validate_by_alias", True) else None) or name

@@ -173,10 +173,6 @@ def test_a_message_of_the_wrong_shape_becomes_a_dead_letter(timed, carry):
     assert [it.json() for it in timed.peek("q.dead")] == [{"id": "seven"}]
 
 
-class Hidden(pydantic.BaseModel):
-    note: str = pydantic.Field(exclude=True)
-
-
 class Anything(pydantic.BaseModel):
     content: Any
     _seen: int = 0
@@ -195,7 +191,6 @@ def mark_as_seen(event):
         (Anything(content=[math.nan]), r"content\[0\]"),
         (Envelope(math.inf), "JSON"),
         ([Cents(2)], "Cents.price"),
-        (Hidden(note="x"), "excluded"),
         (mark_as_seen(Anything(content=1)), "_seen"),
         (Notice(Closed(1)), "would arrive"),
     ],
