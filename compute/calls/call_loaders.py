@@ -27,6 +27,7 @@ from ..tasks.signature import Signature
 from ..tasks.task import Task
 from .blocks import NUMBERS, Call, run_block
 from .loaded_call import FinalError, LoadedCall
+from .lost_members import read_with_members
 from .programs import InitializerFailed, programs
 from .results import encoder_of_calls
 from .task_loader import TaskLoader, arguments_of
@@ -50,14 +51,17 @@ class CallLoader:
         """Do nothing, because the function is not known before the call is loaded."""
 
     def load(self, body: bytes, headers: Headers) -> LoadedCall:
-        fields = arguments_of(body)
         if self.is_pickled or not values.may_name_classes(body):
-            return self._load(fields)
+            return self._load(arguments_of(body))
+
+        lost: list[values.LostMember] = []
+        with values.lost_members.set(lost):
+            fields = arguments_of(body)
 
         # Loading a call imports its function's module, which may define the classes of the arguments.
         is_imported = str(fields.get("function")).partition(":")[0] in sys.modules
         call = self._load(fields)
-        return call if is_imported else self._load(arguments_of(body))
+        return call if is_imported and not lost else self._load(read_with_members(arguments_of, body))
 
     def load_batch(self, jobs: list[dict[str, Any]], spare: tuple[Running, bytes] | None = None) -> LoadedCall:
         """Load this rank's jobs of an MPI batch task as one call, whose only argument is the list of their arguments.
@@ -154,7 +158,7 @@ def make_named_loader(find: Callable[[str], Callable[..., Any]]) -> Callable[...
 
         def load(item: bytes) -> Call:  # Each call gets a copy of a partial's arguments.
             partial_args, partial_kwargs = values.unpack(packed_partial)
-            return callee, [*partial_args, *values.unpack(item)], partial_kwargs
+            return callee, [*partial_args, *read_with_members(values.unpack, item)], partial_kwargs
 
         return LoadedCall(run_block, (args[-1], None, load, encoder), {}, encoder, finals=(final,))
 
@@ -250,4 +254,4 @@ def _with_parents(args: Any, kwargs: Any, may_unpickle: bool = True) -> tuple[An
         return args, kwargs
     from .parent_values import fill_function_arguments  # Imported late to keep startup fast.
 
-    return fill_function_arguments(args, kwargs, running.headers, may_unpickle)
+    return read_with_members(fill_function_arguments, args, kwargs, running.headers, may_unpickle)
