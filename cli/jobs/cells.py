@@ -4,11 +4,12 @@ The "kind" of a column is the type to which its cells are converted. It is infer
 which `_find_traits` lists. A "mark" is a decimal separator. A `Cell` is a tuple of line number, column index and text.
 """
 
+import json
 import math
 import re
 import typing
 from collections.abc import Mapping, Sequence
-from datetime import date, datetime
+from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
 from functools import lru_cache
@@ -28,6 +29,7 @@ KINDS: Final = ("str", "int", "float", "bool", "date", "datetime", "json")
 ANY: Final = "any"  # The kind of a column in which each cell is a number if it looks like one.
 NUMBER: Final = "number"  # The kind of a column of numbers, in which each is an integer if it looks like one.
 REAL: Final = "real"  # The kind of a column of floats, except for the integers that no float holds exactly.
+JSON_OR_TEXT: Final = "json or text"  # The kind of a column of durations or times of day, such as 90, 10m or 14:30.
 LABEL: Final = "label"  # The kind of a column that is only shown with the results.
 WORD: Final = "word"  # The kind of a column whose cells are words of a command, and labels too.
 MISSING: Final = object()
@@ -77,6 +79,8 @@ def kind_of(annotation: Any) -> str | None:
         return _merge_kinds({kind_of(type(member.value)) for member in cls})
     if issubclass(cls, Decimal):
         return "decimal"
+    if issubclass(cls, (timedelta, time)):
+        return JSON_OR_TEXT
     if issubclass(cls, (PurePath, UUID)):
         return "str"
     # bool comes before int and datetime before date, because they are subclasses. Other classes are read as JSON.
@@ -324,6 +328,11 @@ class Cells:
             return MISSING
         if column in self._verbatim_columns:
             return str(text)
+        if kind == JSON_OR_TEXT:
+            try:
+                return json.loads(text)
+            except ValueError:
+                return str(text)
         if kind == "json":
             return parse_arguments(
                 text, self._table.describe_position(line, column), 'write it as JSON, such as [1, 2] or {"a": 1}'

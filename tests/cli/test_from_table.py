@@ -5,7 +5,7 @@ import json
 import math
 import re
 from contextlib import nullcontext
-from datetime import date, datetime
+from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from pathlib import Path
 from typing import Literal
@@ -426,3 +426,14 @@ def test_strings_survive_our_own_csv_and_a_workbook(read):
             sheet.add({"id": "q/0", "status": "done", "x": each})
         assert [row["x"] for row in read(b"".join(sheet.lines()).decode())] == strings
     assert read(workbook(["x"], ["l1_x000D_\nl2"]), name="p.xlsx") == [{"x": "l1\r\nl2"}]
+
+
+def test_a_duration_or_a_time_of_day_needs_no_json(read):
+    def f(wait: timedelta | None = None, at: time = time()): ...
+
+    rows = read("wait,at\n10m,14:30\n90,\n0:01:30,NA\nNA,\n", f)
+    assert [Signature("f", f, 0).from_table(row) for row in rows] == [
+        {"wait": timedelta(minutes=10), "at": time(14, 30)},
+        *[{"wait": timedelta(seconds=90)}] * 2,
+        {},
+    ]
