@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 from ..common.errors import InvalidArgument, NotFound, shown
 from ..common.installation import install_hint
+from ..common.scalars import to_built_in
 
 if TYPE_CHECKING:
     from .tracing import Tracing
@@ -22,6 +23,7 @@ def choose_tracing(requested: bool | None) -> Tracing | None:
     Raises InvalidArgument, or NotFound if OpenTelemetry is not installed. If only the variable asks for tracing, a
     missing library is just a warning, because the program may merely have inherited the variable.
     """
+    requested = to_built_in(requested)
     if requested is not None and not isinstance(requested, bool):
         raise InvalidArgument(f"tracing is {shown(requested)}", "give True or False")
     if not (_is_enabled_by_variable() if requested is None else requested):

@@ -15,6 +15,7 @@ from functools import lru_cache
 from typing import Final
 
 from .errors import InvalidArgument, shown
+from .scalars import to_built_in
 
 type Duration = float | str | timedelta
 type Moment = datetime | float | str
@@ -123,6 +124,9 @@ def duration_ms(value: Duration, name: str = "duration") -> int:
 
 
 def _to_seconds(value: object) -> float | None:
+    if type(value) is float or type(value) is int:
+        return value
+    value = to_built_in(value)
     if isinstance(value, timedelta):
         return value.total_seconds()
     return value if isinstance(value, (int, float)) and not isinstance(value, bool) else None
@@ -220,6 +224,7 @@ def moment_ms(value: datetime | float, name: str) -> int:
     A naive datetime is in local time. 0 means the earliest possible time. Raises InvalidArgument for an invalid value.
     """
     hint = 'give a datetime, a string such as "2030-01-31T10:00", or seconds since 1970'
+    value = to_built_in(value)
     if isinstance(value, datetime):
         try:
             unix_ms = round(value.timestamp() * 1000)
@@ -261,6 +266,7 @@ def size_bytes(value: int | str, name: str = "size") -> int:
 
     Raises InvalidArgument if it is invalid. `name` is the argument's name for the error message.
     """
+    value = to_built_in(value)
     if isinstance(value, int) and not isinstance(value, bool) and value >= 0:
         return value
 

@@ -29,6 +29,7 @@ from ..client.types.guesses import explain_attributes, explain_keywords, list_op
 from ..client.types.message_options import JobOptions
 from ..common.errors import InvalidArgument, PenstockError, shown
 from ..common.moved import keep_stored_names
+from ..common.scalars import to_built_in
 from ..common.signatures import read_signature
 from ..common.units import Duration
 from ..common.warnings import warn_once
@@ -187,7 +188,7 @@ class Executor(futures.Executor):
 
         # Build the spec, which holds the queue and the job options of the calls.
         # Only the default queue is created unasked. A new queue keeps its results long enough for `reuse`.
-        create = options.get("create", queue == FUNCTIONS_QUEUE)
+        create = to_built_in(options.get("create", queue == FUNCTIONS_QUEUE))
         spec_options = {**job_options, "create": retention_options([reuse_age_ms]) if create is True else create}
         spec = spec_for(
             LOCAL if self._broker else EXECUTOR, queue, PICKLED if call_options.is_pickled else FUNCTION, spec_options
@@ -196,7 +197,7 @@ class Executor(futures.Executor):
         # `Specs` derives the spec of each call from this spec. If the user has passed `reuse=False`, it also makes
         # tasks run although their results are stored.
         spec = spec._replace(reuse=None if reuse_age_ms is None else Reuse(reuse_age_ms, False, version))
-        self._specs = Specs(spec, job_options, self._broker, reuse is False, is_isolated)
+        self._specs = Specs(spec, job_options, self._broker, to_built_in(reuse) is False, is_isolated)
 
         self._seen_keywords: set[tuple[object, ...]] = set()  # See `_warn_of_options`.
         try:
@@ -345,7 +346,7 @@ class Executor(futures.Executor):
 
         _check_names(options, "Executor.cluster" if cluster else "Executor.local")
         # A study always stores its results. There, `reuse=False` only forces the calls to run again.
-        is_forced = directory is not None and options.get("reuse") is False
+        is_forced = directory is not None and to_built_in(options.get("reuse")) is False
         if directory is not None and (is_forced or "reuse" not in options):
             options["reuse"] = True
         study = None if directory is None else study_in(directory, must_exist=False)
@@ -504,6 +505,8 @@ class Executor(futures.Executor):
 
         if index(chunksize) < 1:
             raise ValueError("chunksize must be 1 or more")
+        buffersize = to_built_in(buffersize)
+        reuse = to_built_in(reuse)
         if buffersize is not None and not isinstance(buffersize, int):
             raise TypeError("buffersize must be an integer, or None")
         if buffersize is not None and (buffersize < 1 or unordered):
@@ -709,6 +712,8 @@ def _wishes(
     from ..client.code.program import BundleSettings
 
     variable_names = [*read_variables(check_list(env, "env", 'names of variables, such as ["DATA_SET"]'))]
+    state = to_built_in(state)
+    bundle = to_built_in(bundle)
     if not isinstance(state, bool):
         raise InvalidArgument(f"state is {shown(state)}", "give True or False")
 

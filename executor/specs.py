@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 from ..client.jobs.spec import JobSpec, Reuse, spec_for, warn_of_partial, with_context
 from ..client.jobs.support import EXECUTOR, LOCAL
 from ..client.reuse.options import reuse_ms_of
+from ..common.scalars import to_built_in
 from ..common.warnings import warn_once
 from ..protocol.markers import is_task
 from .client_access import TaskAccess
@@ -39,7 +40,7 @@ class StageSpec:
 
         # `reuse` and `version` are not job options. They go into the spec's `Reuse`, which is None if nothing is
         # reused.
-        reuse_option = options.pop("reuse", None)
+        reuse_option = to_built_in(options.pop("reuse", None))
         version = options.pop("version", None)
         reuse = base_spec.reuse
         if (age_ms := reuse_ms_of(reuse_option)) is not None:

@@ -6,12 +6,12 @@ the tests' invalid requests are derived from the same objects.
 """
 
 import re
-import sys
 from functools import lru_cache
 from operator import call
 from typing import Any
 
 from ..common.errors import InvalidArgument, shown
+from ..common.scalars import to_built_in
 from ..common.units import (
     MOMENT_MAX_MS,
     MOMENT_SECONDS,
@@ -59,10 +59,8 @@ class Kind:
         """Convert a user's value to its wire format. Raises InvalidArgument if it is invalid."""
         if self.fits(user_value):
             return user_value
-        # A task may pass on an argument that is a NumPy number.
-        is_numpy_scalar = isinstance(user_value, getattr(sys.modules.get("numpy"), "generic", ()))
-        if is_numpy_scalar and user_value.dtype.kind in "biufU" and self.fits(item := user_value.item()):
-            return item
+        if self.fits(built_in := to_built_in(user_value)):
+            return built_in
         raise self.wrong(user_value, name)
 
 
@@ -217,9 +215,11 @@ class RowKey(Kind):
         self.empty = empty
 
     def fits(self, value: Any) -> bool:
+        if type(value) is not str:
+            return False
         if not value:
-            return self.empty and type(value) is str
-        return type(value) is str and len(value.encode(errors="replace")) <= ROW_KEY_BYTES
+            return self.empty
+        return len(value.encode(errors="replace")) <= ROW_KEY_BYTES
 
 
 class Name(Kind):

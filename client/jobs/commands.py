@@ -7,6 +7,7 @@ from pathlib import PureWindowsPath
 from typing import Any, TypedDict
 
 from ...common.errors import InvalidArgument, shown
+from ...common.scalars import to_built_in
 from ..types.checks import check_list
 from ..types.job_errors import LEFT_OUT
 
@@ -50,9 +51,9 @@ def command_job(
     arguments = check_list(command, "command", 'strings, such as ["./simulate", "--x", "3"]')
     argv = [os.fspath(word) if isinstance(word, os.PathLike) else word for word in arguments]
     directory = _convert_windows_cwd(cwd) if os.name == "nt" else os.path.abspath(cwd or ".")
-    environment = dict(env or {})
+    environment = {name: to_built_in(value) for name, value in dict(env or {}).items()}
     check_command(argv, directory, environment)
-    return {"command": argv, "cwd": directory, "env": environment, "final": final}
+    return {"command": argv, "cwd": directory, "env": environment, "final": to_built_in(final)}
 
 
 def _convert_windows_cwd(cwd: str | os.PathLike[str] | None) -> str | None:

@@ -24,6 +24,7 @@ from ...protocol.headers import (
     SET_BY_CLIENTS,
     TASK,
     TIME_LIMIT,
+    TYPED,
     pool_option,
 )
 from ...protocol.job_needs import NEED_OPTIONS, pack_needs
@@ -84,15 +85,18 @@ class PackedJob(NamedTuple):
 class CallHeaders:
     """Collects the headers that a task has asked for, one call after another.
 
-    If one job needs a header, all jobs of its array get it. The exception is CLASSES, which would change their values.
+    If one job needs a header, all jobs of its array get it. The exceptions are TYPED and CLASSES, which would change
+    their values.
     """
 
     def __init__(self) -> None:
         self.shared: dict[str, Any] = {}
         self.classes: list[str] = []
+        self.converted: list[bool] = []
 
     def add(self, headers: dict[str, Any]) -> None:
         self.classes.append(sys.intern(headers.pop(CLASSES, "")))
+        self.converted.append(headers.pop(TYPED, False))
         self.shared |= headers
 
 
@@ -103,7 +107,7 @@ class JobSpec(NamedTuple):
     its value. `source` is the task object, which checks arguments, and `features` names its options that some
     destinations lack. `inputs` has the jobs whose results are arguments. `has_context` says that the `on_enqueue`
     hooks have run. `classes` has the header CLASSES of each job, or "", if the jobs of an array differ in it.
-    `digits` has the header DIGITS in the same way.
+    `digits` and `converted` have the headers DIGITS and TYPED in the same way.
     """
 
     queue: str
@@ -118,6 +122,7 @@ class JobSpec(NamedTuple):
     has_context: bool = False
     classes: Sequence[str] = ()
     digits: Sequence[str] = ()
+    converted: Sequence[bool] = ()
 
     def __eq__(self, other: object) -> bool:
         """Compare equal to the task's name, which a mock of the client expects as `task` from `Task.submit`."""
@@ -142,6 +147,10 @@ class JobSpec(NamedTuple):
 
     def with_call_headers(self, headers: CallHeaders) -> JobSpec:
         spec = self.with_headers(headers.shared)
+        if any(headers.converted):
+            is_uniform = all(headers.converted)
+            spec = spec.with_headers({TYPED: True}) if is_uniform else spec._replace(converted=headers.converted)
+
         if len(set(headers.classes)) > 1:
             return spec._replace(classes=headers.classes)
         return spec.with_headers({CLASSES: headers.classes[0]}) if headers.classes and headers.classes[0] else spec

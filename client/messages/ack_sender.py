@@ -24,6 +24,7 @@ from ...common.errors import (
     is_duplicate,
     shown,
 )
+from ...common.scalars import to_built_in
 from ...common.units import Duration, duration_ms, duration_text
 from ...protocol import wire
 from ...protocol.limits import DELAY_MAX_MS, REASON_MAX
@@ -63,6 +64,7 @@ def _delay_args(delay: Duration | None) -> dict[str, Any]:
 
 def check_text(text: object, name: str, size: int | None = REASON_MAX) -> str:
     """Return `text` as valid Unicode of at most `size` characters. Raises InvalidArgument if it is not a string."""
+    text = to_built_in(text)
     if not isinstance(text, str):
         raise InvalidArgument(f"{name} is {shown(text)}", "give a string")
     return text.encode(errors="backslashreplace").decode()[:size]

@@ -16,6 +16,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from ...common.errors import Closed, InvalidArgument, Timeout, shown
+from ...common.scalars import to_built_in
 from ...common.units import Duration, duration_ms
 from ...protocol.job_needs import ROOM, Room
 from ..connection import operations
@@ -63,6 +64,7 @@ class BaseConsumer[M: BaseMessage, R: BaseAckReceipt](metaclass=HidingGuesses):
         """Check the arguments, which `Client.consumer` describes, and connect the parts of the consumer."""
         from .unsettled import UnsettledMessages
 
+        prefetch = to_built_in(prefetch)
         if prefetch is not None and (not isinstance(prefetch, int) or isinstance(prefetch, bool) or prefetch < 0):
             raise InvalidArgument(f"prefetch is {prefetch!r}", "give a number of messages, 0 or more, or leave it out")
         lease_ms = duration_ms(lease, "lease")

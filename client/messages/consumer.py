@@ -10,6 +10,7 @@ from itertools import chain, repeat
 from typing import Any
 
 from ...common.errors import InvalidArgument, TooLarge
+from ...common.scalars import to_built_in
 from ...common.units import Duration, duration_ms
 from ..connection.closing import Closing
 from ..connection.sync_methods import SyncMethods
@@ -334,6 +335,7 @@ class Consumer(SyncMethods, BaseConsumer[Message, AckReceipt], Closing):
         Returns a receipt. Raises `InvalidArgument` if `fraction` is out of range.
         """
         text = check_text(text, "text", 500)
+        fraction = to_built_in(fraction)
         if not isinstance(fraction, (int, float)) or isinstance(fraction, bool) or not 0 <= fraction <= 1:
             raise InvalidArgument(f"fraction is {fraction!r}", "give a number from 0 to 1")
         return self._report(message, "job_progress", {"progress": float(fraction), "text": text})

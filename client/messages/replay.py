@@ -8,6 +8,7 @@ from datetime import datetime
 from typing import Any
 
 from ...common.errors import Closed, InvalidArgument
+from ...common.scalars import to_built_in
 from ...common.units import Duration, duration_ms, moment_ms, normalize_text
 from ...protocol.incarnations import INCARNATION
 from ...protocol.limits import OFFSET_MAX
@@ -48,6 +49,7 @@ def _parse_position(value: Stop, name: str) -> tuple[int | None, int]:
     An int is an offset, a float or datetime is a time, and a string may be either. Raises InvalidArgument, whose
     message calls the value `name`.
     """
+    value = to_built_in(value)
     if isinstance(value, str):
         try:
             value = parse_position(value, name)

@@ -4,6 +4,7 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from ...common.errors import InvalidArgument, shown
+from ...common.scalars import to_built_in
 from ...common.units import Duration, duration_ms
 from ...protocol.limits import DELAY_MAX_MS
 from ...protocol.queue_options import Options
@@ -24,6 +25,7 @@ NO_REUSE: Any = _NoReuse()
 
 def reuse_ms_of(reuse: bool | Duration | None) -> int | None:
     """Return the greatest age of a result that the option `reuse` allows, or None for no reuse."""
+    reuse = to_built_in(reuse)
     if reuse is None or isinstance(reuse, bool | _NoReuse):
         return ANY_AGE_MS if reuse else None
     if not (age_ms := duration_ms(reuse, "reuse")):

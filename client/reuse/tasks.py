@@ -72,7 +72,8 @@ def identify(
         fingerprint = fingerprint_of(spec.source)
         fingerprint.function = spec.source.function  # A versioned fingerprint holds only the version.
         all_digits = spec.digits or repeat(spec.headers.get(DIGITS, ""))
-        digests = [_digest_call(fingerprint, spec, *job) for job in zip(bodies, all_digits, strict=False)]
+        jobs = zip(bodies, all_digits, spec.converted or repeat(TYPED in spec.headers), strict=False)
+        digests = [_digest_call(fingerprint, spec, *job) for job in jobs]
     except Doubt as doubt:
         stored.warn(name, doubt)
         return spec, [], str(doubt)
@@ -156,10 +157,13 @@ def _find_or_submit(
         yield from stored.add(producer, part_of(batch, missing), [calls[index] for index in missing], reuse)
 
 
-def _digest_call(fingerprint: Fingerprint, spec: JobSpec, body: bytes, digits: str) -> ArgumentDigest:
+def _digest_call(fingerprint: Fingerprint, spec: JobSpec, body: bytes, digits: str, is_typed: bool) -> ArgumentDigest:
     """Return the digest of a call. It includes the number of positional arguments if a wrapper may depend on it."""
     arguments = values.to_keywords(values.unpack(body))
-    form = _conversion_key(spec, body) + _reading_key(spec, arguments, digits)
+    if spec.converted and not is_typed:
+        # Release 0.10.0 gave TYPED to a whole array. Keep these ids wherever that header would change nothing.
+        is_typed = not spec.source._preparer.is_changed_by_rebuilding(arguments)
+    form = _conversion_key(body, is_typed) + (() if is_typed else _reading_key(spec, arguments, digits))
     parameters = spec.source._parameters
     if parameters is not None and parameters.sees_form:
         count = len(parameters.split(arguments, spec.headers.get(POSITIONAL))[0])
@@ -167,9 +171,8 @@ def _digest_call(fingerprint: Fingerprint, spec: JobSpec, body: bytes, digits: s
     return fingerprint.of_arguments(form, arguments)
 
 
-def _conversion_key(spec: JobSpec, body: bytes) -> tuple[Any, ...]:
+def _conversion_key(body: bytes, is_typed: bool) -> tuple[Any, ...]:
     """Return what distinguishes calls with equal plain arguments. Only the body shows a model's unset fields."""
-    is_typed = TYPED in spec.headers
     return (True, body) if is_typed and values.has_marked_keys(body) else (is_typed,)
 
 
@@ -179,7 +182,7 @@ def _reading_key(spec: JobSpec, arguments: dict[str, Any], digits: str) -> tuple
     It is empty for a call that 0.10.0 has read in the same way, so that its stored result is still found.
     """
     signature = spec.source._signature
-    if signature is None or TYPED in spec.headers:
+    if signature is None:
         return ()
     is_text = spec.headers.get(FROM) == FROM_TEXT
     if is_text and digits and signature.conversions.has_decimals:

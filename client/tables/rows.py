@@ -5,6 +5,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, NamedTuple, Protocol, runtime_checkable
 
 from ...common.errors import InvalidArgument, ProtocolError, Timeout, shown
+from ...common.scalars import to_built_in
 from ...protocol import values, wire
 from ...protocol.limits import ROWS_MAX
 from ...protocol.operations import KEY, NAME, PREFIX
@@ -157,6 +158,7 @@ class Scan:
     def __init__(
         self, connection: BaseConnection, table: str, prefix: str, after: str, reverse: bool, limit: int | None
     ) -> None:
+        reverse = to_built_in(reverse)
         if type(reverse) is not bool:
             raise InvalidArgument(f"reverse is {shown(reverse)}", "give True or False")
         self._remaining = None if limit is None else check_count(limit, "limit")

@@ -5,6 +5,7 @@ from types import CoroutineType
 from typing import Any
 
 from ...common.errors import InvalidArgument, shown
+from ...common.scalars import to_built_in
 
 
 def check_list[T](items: Iterable[T], name: str, expected: str) -> list[T]:
@@ -48,6 +49,7 @@ def read_bodies(bodies: Iterable[Any], name: str) -> list[bytes]:
 
 def check_count(number: Any, name: str) -> int:
     """Return `number` if it is a non-negative integer. Otherwise raise InvalidArgument for the argument `name`."""
+    number = to_built_in(number)
     if type(number) is not int or number < 0:
         raise InvalidArgument(f"{name} is {shown(number)}", "give a non-negative integer")
     return number

@@ -7,6 +7,7 @@ from typing import Any
 import msgpack
 
 from ...common.errors import InvalidArgument
+from ...common.scalars import to_built_in
 from ...protocol.headers import AFTER, DIGITS, FROM, KEY, RESERVED, SET_BY_CLIENTS
 from .checks import check_iterable
 
@@ -72,16 +73,19 @@ def with_parent_ids_each(headers: Headers, args: Mapping[str, Any], count: int) 
 
 
 def copy_nested(value: Any) -> Any:
-    """Copy the dictionaries, lists and buffers in a value, so that the caller's later changes do not reach it."""
+    """Copy the dictionaries, lists and buffers in a value, so that the caller's later changes do not reach it.
+
+    NumPy scalars and paths get their built-in classes.
+    """
     if type(value) in _IMMUTABLE:
         return value
     if isinstance(value, dict):
-        return dict(zip(value, map(copy_nested, value.values()), strict=True))
+        return dict(zip(map(to_built_in, value), map(copy_nested, value.values()), strict=True))
     if isinstance(value, list):
         return [*map(copy_nested, value)]
     if isinstance(value, tuple):
         return tuple(map(copy_nested, value))
-    return bytes(value) if isinstance(value, bytearray | memoryview) else value
+    return bytes(value) if isinstance(value, bytearray | memoryview) else to_built_in(value)
 
 
 def _check_headers(headers: Mapping[str, Any]) -> dict[str, Any]:
@@ -100,8 +104,9 @@ def _check_headers(headers: Mapping[str, Any]) -> dict[str, Any]:
             )
 
     try:
+        header = header if is_flat else copy_nested(header)  # The header is packed again when its batch leaves.
         msgpack.packb(header)  # This only tests that the header can be packed.
-        return header if is_flat else copy_nested(header)  # The header is packed again when its batch leaves.
+        return header
     except (TypeError, ValueError, OverflowError, RecursionError) as error:
         raise InvalidArgument(
             f"headers cannot be packed: {error}", "use numbers, strings, bytes, lists and dictionaries"

@@ -146,6 +146,12 @@ class CallPreparer:
             return self._conversions.rebuild(arguments, FROM_CALLER, classes)
         return self._conversions.restore(arguments, classes)
 
+    def is_changed_by_rebuilding(self, arguments: Arguments) -> bool:
+        """Return whether the header TYPED would change or refuse these arguments."""
+        with suppress(InvalidArgument):
+            return [*_iter_classes(arguments)] != [*_iter_classes(self._conversions.rebuild(arguments, PACKED))]
+        return True
+
     def is_read_differently(self, arguments: Arguments, is_text: bool) -> bool:
         """Return whether the pool converts these plain arguments in a way in which 0.10.0 has not."""
         if not (self._conversions.for_text if is_text else self._typed):

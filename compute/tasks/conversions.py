@@ -29,6 +29,7 @@ type Classes = Mapping[str, frozenset[str]]  # For each parameter, the `Reading.
 
 NO_CLASSES: Final[Classes] = types.MappingProxyType({})
 FROM_CALLER: Final = JSON._replace(converts_arrays=True)  # How `typed=True` reads the values of a Python caller.
+_OWN_PARSING_HINT: Final = "if the task parses its own text, declare it with typed=False"
 _CONVERTED_ROW: Final = PACKED._replace(classes=EVERYTHING)
 
 
@@ -131,6 +132,8 @@ class Conversions:
         try:
             return _load_translation()(converter, value, f"{self.task}: {name}", reading)
         except InvalidArgument as error:
+            if reading is TEXT and self.typed is None:
+                error.hint = "; ".join(filter(None, [error.hint, _OWN_PARSING_HINT]))
             blame_argument(error, name)
             raise
 

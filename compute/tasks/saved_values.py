@@ -27,6 +27,7 @@ from ...common.errors import (
     TooLarge,
     shown,
 )
+from ...common.scalars import to_built_in
 from ...protocol.headers import FIRST_JOB, STUDY
 from ...protocol.job_status import JobStatus
 from ...protocol.large_values import Buffer, Ref, pack_stub
@@ -462,10 +463,12 @@ class SavedValues:
         return value
 
 
-def check_name(name: str) -> None:
-    """Raise InvalidArgument unless `name` is a valid step name."""
+def check_name(name: str) -> str:
+    """Return the name of a step as a string. Raises InvalidArgument if it is invalid."""
+    name = to_built_in(name)
     if not isinstance(name, str) or not 1 <= len(name) <= SAVED_NAME_MAX:
         raise InvalidArgument(f"name is {shown(name)}", f"give the step a name of 1 to {SAVED_NAME_MAX} characters")
+    return name
 
 
 def check_loop(name: str) -> None:

@@ -361,3 +361,28 @@ with Broker() as broker:
 def test_simple_annotations_do_not_import_pydantic():
     done = subprocess.run([sys.executable, "-P", "-c", PLAIN_PROGRAM], capture_output=True, text=True, timeout=60)
     assert done.stdout == "[Size(width=1), {'width': 2}] False\n", done.stderr
+
+
+@pytest.mark.parametrize("make_rows", [list, iter])
+@pytest.mark.parametrize(
+    ("annotation", "arguments"),
+    [(Path, [Path("a"), "b"]), (Line | date, [Line(Decimal(1)), "2030-01-31"]), (Decimal, [Decimal(1), "2", 3])],
+)
+def test_a_job_gets_its_arguments_whatever_its_neighbours_are(client, echo, make_rows, annotation, arguments):
+    task = echo(annotation)
+    task.submit_many(client, make_rows([{"value": value} for value in arguments]))
+    assert repr(task.run()) == repr(arguments)
+
+
+@pytest.mark.parametrize("typed", [None, True])
+def test_refused_text_mentions_the_option_for_tasks_that_parse_it(client, echo, typed):
+    task = echo(date, typed=typed)
+    job = submit_text(client, '"31/01/2030"')
+    assert task.run() == []
+    assert ("typed=False" in job.describe().error["message"]) is (typed is None)
+
+
+def test_a_string_beside_its_path_has_its_own_id_for_reuse(client, echo):
+    task = echo(Path | None, reuse=True, version="1")
+    task.submit_many(client, [{"value": value} for value in (Path("a"), "a", None)])
+    assert task.run() == [Path("a"), "a", None]
