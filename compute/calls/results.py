@@ -29,6 +29,8 @@ class Encoder:
         """Create an encoder for the results of `task`, or for the calls of an executor if `task` is None."""
         self._task = task
         self._converter = ANY if task is None else task._result_converter
+        # Whether a plain result may need a soft mark.
+        self._names_container = any(issubclass(cls, tuple | dict) for cls in self._converter.named_classes)
 
     def pack(self, result: Any, record: bytes = b"", is_plain: bool = False) -> bytes | InPieces:
         """Serialize a result. Raises ResultError.
@@ -43,7 +45,8 @@ class Encoder:
         try:
             try:
                 if is_plain:
-                    return pack_plain(result, InPieces)
+                    data = pack_plain(result, InPieces)
+                    return _mark_lost_class(data, result) if self._names_container else data
                 if type(result) not in SCALARS:
                     result = simplify(self._converter, result)
                 return pack(result, InPieces)
@@ -54,7 +57,8 @@ class Encoder:
                 if self._task._returns is not None:
                     from ..tasks.typed_results import pack_converted  # Most tasks return plain values.
 
-                    return pack_converted(result, self._converter, is_plain)
+                    data = pack_converted(result, self._converter, is_plain)
+                    return _add_soft_mark(data) if is_plain and self._names_container else data
                 if is_converted(type(result)):
                     hint = f"annotate the task with `-> {type(result).__name__}`"
                     raise InvalidArgument("its type is not the return annotation of the task", hint) from None
@@ -68,7 +72,7 @@ class Encoder:
     def pack_all(self, results: Sequence[Any], is_plain: bool) -> list[bytes] | None:
         """Serialize the results of a batch in one step, or return None if any of them needs `pack`."""
         if is_plain:
-            return pack_small_plain(results)
+            return None if self._names_container else pack_small_plain(results)
         if self._converter is not ANY and not SCALARS.issuperset(map(type, results)):
             try:
                 results = [simplify(self._converter, result) for result in results]
@@ -85,6 +89,26 @@ class Encoder:
 
     def attach_details(self, error: BaseException, running: Running | None = None) -> None:
         """Add to an exception whatever its receiver needs besides its text. `running` defaults to the running call."""
+
+
+def _mark_lost_class(data: bytes | InPieces, result: Any) -> bytes | InPieces:
+    """Return the plain form `data` of a result, with a soft mark if the result has lost a class in it."""
+    with suppress(InvalidArgument):  # Such a result has only its plain form.
+        if _count_bytes(pack(result, InPieces)) != _count_bytes(data):
+            return _add_soft_mark(data)
+    return data
+
+
+def _count_bytes(data: bytes | InPieces) -> int:
+    return sum(map(len, data.buffers)) if isinstance(data, InPieces) else len(data)
+
+
+def _add_soft_mark(data: bytes | InPieces) -> bytes | InPieces:
+    from ...protocol.soft_marks import add_soft_mark  # Few tasks need it.
+
+    if isinstance(data, InPieces):  # Only its start is copied, which has the outermost header and that of an item.
+        return InPieces([add_soft_mark(b"".join(data.buffers[:2])), *data.buffers[2:]])
+    return add_soft_mark(data)
 
 
 class PicklingEncoder(Encoder):

@@ -73,16 +73,37 @@ def start_pools(desk, parent_release, child_release):  # noqa: F811
     desk.pool("--tasks=routes", program=child_release.program)
 
 
-@pytest.mark.parametrize("old_pool", ["parent", "child"])
+@pytest.mark.parametrize("old_pool", ["parent", "child", "none"])
 def test_annotated_values_pass_between_this_version_and_the_last_release(desk, releases, old_pool):  # noqa: F811
-    start_pools(desk, *(releases if old_pool == "parent" else reversed(releases)))
+    old, new = releases
+    start_pools(desk, old if old_pool == "parent" else new, old if old_pool == "child" else new)
 
-    for release in releases:
+    # An old pool refuses the results that a new pool has made for a new program, so pools are upgraded first.
+    for release in [old] if old_pool == "child" else releases:
         seen, warnings = run_script(desk, release)
         assert "plain" not in warnings
         assert seen["results"] == seen["child"] == [POINTS, COUNTS, ROUTE]
         assert seen["arguments"] == [POINTS, COUNTS, "None"]
         assert seen["arguments with a dataclass"] == [POINTS, COUNTS, ROUTE]
+
+
+@pytest.mark.long
+def test_the_last_release_gets_long_counters_and_batches_from_a_new_pool(desk, releases):  # noqa: F811
+    tasks = """
+        import collections, penstock
+
+        @penstock.task(queue=QUEUE, batch=True)
+        def count(jobs) -> list[collections.Counter[int]]:
+            return [collections.Counter(range(job["size"])) for job in jobs]
+    """
+    script = """
+        from counts import count
+        print([type(count.enqueue(size=size).result(100)).__name__ for size in (0, 3, 100, 70_000)])
+    """
+    old, _ = releases
+    desk.write("counts.py", tasks)
+    desk.pool("--tasks=counts")
+    assert desk.python(script, PYTHONPATH=str(old.path)).stdout == f"{['Counter'] * 4}\n"
 
 
 def test_the_arguments_in_a_job_of_0_9_0_stay_plain(desk, releases, tmp_path):  # noqa: F811

@@ -63,7 +63,8 @@ def test_a_schedule_of_the_ninth_release_gets_due_times(tmp_path, caplog):
 
         restart_as(daemon, PENSTOCK)
         with penstock.connect(daemon.endpoint) as client, run_pool(PENSTOCK, daemon, tmp_path):
-            assert client.schedules.add("s", QUEUE, ARGUMENTS, **SCHEDULE, replace=True).fired == 1
+            # The schedule's job now says where it comes from, so the schedule is replaced. It keeps its last job.
+            assert client.schedules.add("s", QUEUE, ARGUMENTS, **SCHEDULE, replace=True).last_offset == 0
             rows, (warning,) = read_table(client)
             assert rows == []
             assert "no row for 1 of the schedule's jobs" in warning

@@ -17,8 +17,9 @@ from kit.value_samples import LEAVES, Box, described, random_type
 from kit.waiting import wait_until
 
 import penstock
-from penstock.client.values.plain_values import can_travel
+from penstock.client.values.plain_values import can_travel, to_plain
 from penstock.compute.tasks.task import Task
+from penstock.protocol.values import pack, pack_plain, unpack
 
 SEEDS = int(os.environ.get("VALUE_SEEDS", 12))
 
@@ -155,12 +156,14 @@ def test_parents_and_tables_have_decimals_and_enums_inside_plain_values(broker, 
     for annotation, value, typed in samples():
         trip = Trip(broker, client, list[annotation], typed)  # pandas leaves the items of a list alone.
         jobs = trip.array([value])
-        expected = described(trip.received[0], is_whole=can_travel(value))
+        # Dataclasses and models are dictionaries, and everything else keeps its class.
+        expected = described(unpack(pack(to_plain(trip.received[0], keeps_classes=True))))
         assert described(trip.gathered(jobs, typed=False)) == expected, annotation
         frame = (jobs if typed else client.job_array(jobs.id)).to_pandas()
         assert described(frame["result"][0]) == expected, annotation
         if "Change" not in str(annotation):  # Arguments omit the defaults of models.
-            assert described(frame["value"][0]) == described([value], is_whole=can_travel(value)), annotation
+            is_plain = can_travel(value, pack_plain)  # Other arguments are stored in the form that the pool rebuilds.
+            assert described(frame["value"][0]) == described([value], is_whole=is_plain), annotation
     assert not caplog.messages
 
 
