@@ -14,6 +14,8 @@ from penstock.client.jobs.commands import command_job
 from penstock.common.units import duration_ms, moment_ms, size_bytes
 from penstock.compute.tasks.task import Task
 
+pytestmark = pytest.mark.slow
+
 ONE, TEN, HALF, YES, NO = numpy.int64(1), numpy.uint8(10), numpy.float32(0.5), numpy.True_, numpy.False_
 QUEUE, TABLE, TOPIC = map(numpy.str_, ("q", "t", "topic"))
 Region = enum.StrEnum("Region", "EU")

@@ -23,11 +23,12 @@ from .conftest import Lab
 from .test_calls import StartPool, caller, daemon, operator, start_pool  # noqa: F401
 from .test_pages import SAME_SITE
 
+pytestmark = pytest.mark.slow
+
 ARGUMENTS = '{"price": 12345678901234567.89, "weight": 1.10, "other": 2.50}'
 SHOWN = "Decimal('12345678901234567.89') float 1.1 float 2.5"
 
 
-@pytest.mark.slow
 def test_a_decimal_gets_its_digits_on_every_way(
     daemon: PrivateDaemon,
     operator: penstock.Client,
@@ -64,7 +65,6 @@ def test_a_decimal_gets_its_digits_on_every_way(
     assert [operator.schedules.run(name).result(60) for name in ("typed", "put")] == [SHOWN] * 2
 
 
-@pytest.mark.slow
 def test_a_call_is_converted_or_refused_as_the_document_says(
     daemon: PrivateDaemon,
     caller: TestClient,
@@ -98,7 +98,6 @@ def test_a_call_is_converted_or_refused_as_the_document_says(
     assert msgpack.unpackb(packed)["mean"] == 2.0, "a client in another language gets a plain number"
 
 
-@pytest.mark.slow
 def test_the_document_has_only_the_tasks_that_the_caller_may_submit(
     lab: Lab,
     browser: TestClient,
@@ -121,7 +120,6 @@ def test_the_document_has_only_the_tasks_that_the_caller_may_submit(
     assert ["digits.show" in fetch(grant) for grant in grants] == [True, False, False]
 
 
-@pytest.mark.slow
 def test_plain_annotations_are_described_without_pydantic() -> None:
     script = """if True:
         import sys, penstock
@@ -137,7 +135,6 @@ def test_plain_annotations_are_described_without_pydantic() -> None:
         assert not jsonschema_rs.is_valid(schema, wrong)
 
 
-@pytest.mark.slow
 def test_the_document_is_served_during_an_outage(
     daemon: PrivateDaemon, caller: TestClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -149,7 +146,6 @@ def test_the_document_is_served_during_an_outage(
     assert "The tasks are not listed" in document["info"]["description"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("text", ["{", "[]", '{"$defs": 3}', '{"maximum": NaN}', '{"title": "\\ud800"}'])
 def test_an_invalid_schema_hides_only_its_task(web: TestClient, text: str) -> None:
     document = with_task_routes(web.app.openapi(), "/v1", [("q", "bad", False, text), ("q", "a b", True, "{}")])

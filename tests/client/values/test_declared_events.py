@@ -174,6 +174,7 @@ class Visit:
     at: datetime
 
 
+@pytest.mark.slow
 def test_a_zone_is_compared_by_its_name(carry):
     paris = BERLIN.astimezone(pytest.importorskip("dateutil.tz").gettz("Europe/Paris"))
     assert repr(carry(Visit(paris)).json(Visit).at) == repr(BERLIN.astimezone(ZoneInfo("Europe/Paris")))
