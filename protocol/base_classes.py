@@ -57,7 +57,8 @@ def _is_equal(first: Any, second: Any, pack: Callable[[Any], bytes]) -> bool:
 def convert_to_base(value: Any) -> Any:
     """Return an object of a subclass as its base class, or None if it has no supported base class."""
     # Convert a NumPy scalar that is a boolean, number or string to the Python type.
-    if (numpy := sys.modules.get("numpy")) and isinstance(value, numpy.generic) and value.dtype.kind in "biufcSU":
+    numpy_scalar = getattr(sys.modules.get("numpy"), "generic", ())  # Another thread may still be importing NumPy.
+    if isinstance(value, numpy_scalar) and value.dtype.kind in "biufcSU":
         value = value.item()
     for base, convert in _BASES:
         if isinstance(value, base):
