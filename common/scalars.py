@@ -34,6 +34,6 @@ def _convert_numpy_scalar(value: Any) -> Any:
     if value.dtype.kind not in "mM":
         return value.item() if value.dtype.kind in "biufSU" else value
 
-    # The item of a time in nanoseconds or months is an integer, which would be taken for seconds. That of NaT is None.
+    # `item` returns None for NaT. For nanoseconds or months, it returns an integer, which would be taken for seconds.
     item = (value.astype(f"{value.dtype.kind}8[us]") if value.dtype.name.endswith("[ns]") else value).item()
     return value if item is None or type(item) is int else item

@@ -50,7 +50,7 @@ def name_class(cls: type) -> ClassName:
 def split_named_tuple(value: Any) -> list[Any] | None:
     """Return the parts of a named tuple, or None if it must be sent as a tuple. Raises InvalidArgument.
 
-    The reader sets only the fields. Without its other attributes, the object would fall back to those of its class.
+    The reader sets only the fields. Any other attribute would fall back to the value in the class.
     """
     cls = type(value)
     # An attribute for which the class has a descriptor is the value of a `cached_property`.

@@ -18,7 +18,7 @@ def split_zone(moment: datetime | time) -> list[str] | None:
     """Return [kind, name] for the zone of a time, or None if the time is naive or its offset says everything.
 
     The kind is "zoneinfo", "pytz", or "timezone" for a fixed offset with a name, such as "CET". The zones of dateutil
-    count as those of zoneinfo. Raises InvalidArgument for a zone that has no name, although its offset changes.
+    count as zoneinfo's zones. Raises InvalidArgument for a zone that has no name, although its offset changes.
     """
     zone: Any = moment.tzinfo
     if zone is None:

@@ -76,7 +76,7 @@ def list_fields(annotation: Any) -> dict[str, Any]:
     if not (dataclasses.is_dataclass(cls) or is_typed_dict(cls) or is_named_tuple(cls)):
         return {}
 
-    # Find the types for the class's variables, including those of its bases, as in `class Paid(Envelope[Payment])`.
+    # Find the types for the type variables of the class and its bases, as in `class Paid(Envelope[Payment])`.
     variables = {typing.Self: annotation}
     for generic in annotation, *(base for owner in cls.__mro__ for base in vars(owner).get("__orig_bases__", ())):
         parameters = getattr(typing.get_origin(generic), "__parameters__", ())

@@ -119,7 +119,7 @@ class Converter:
         return frozenset(cls for cls in classes if isinstance(cls, type) and _is_lost_class(cls))
 
     def _walk(self) -> Iterator[Converter]:
-        """Yield this converter and those of all its parts. Each is yielded before its own parts are looked up."""
+        """Yield this converter and its parts' converters, each before its own parts are looked up."""
         pending = deque([self])
         seen = {self}
         while pending and len(seen) < NODES_MAX:

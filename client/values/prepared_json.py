@@ -52,7 +52,7 @@ class EventPreparation:
             prepared_key = self.prepare(key, [mapping.get_argument(0) for mapping in mappings])
             prepared[prepared_key] = self.prepare(item, _find_value(members, key))
 
-        # In a union, the class whose keys differ least from those of the object has written it.
+        # In a union, assume that the class with the most similar keys has written the object.
         candidates = (record for record in records if record.has_tags(plain))
         writer = min(candidates, key=lambda record: len(_list_keys(record).keys() ^ plain.keys()), default=None)
         if writer is None or (mappings and not plain.keys() <= _list_keys(writer).keys()):

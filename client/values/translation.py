@@ -374,7 +374,7 @@ def _read_union(converter: Converter, reading: Reading, plain: Any) -> Any:
     for member in sorted(members, key=partial(_rank, reading, plain)):
         with suppress(ValueError):
             value = _read(member, reading, plain, is_member=True)
-            # A member such as an unknown class accepts every value, but must not take that of another member.
+            # A member such as an unknown class accepts every value, but must not take another member's value.
             classes = member.members if member.is_union else [member]  # An alias may stand for another union.
             fits = any(inner.is_instance(value) or inner.has_shape(value) for inner in classes)
             if value is not plain or member.check is not None or fits:

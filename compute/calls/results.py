@@ -21,7 +21,7 @@ from ..tasks.task import Task
 
 
 class Encoder:
-    """Packs results without pickle. Those of a task may also be the dataclasses and models of its annotation."""
+    """Packs results without pickle. A task may also return the dataclasses and models of its annotation."""
 
     is_pickled = False  # A pickle has the record of its call's inputs at its end. Other records are saved values.
 
@@ -106,7 +106,7 @@ def _count_bytes(data: bytes | InPieces) -> int:
 def _add_soft_mark(data: bytes | InPieces) -> bytes | InPieces:
     from ...protocol.soft_marks import add_soft_mark  # Few tasks need it.
 
-    if isinstance(data, InPieces):  # Only its start is copied, which has the outermost header and that of an item.
+    if isinstance(data, InPieces):  # Copy only the start, which has the outermost header and an item's header.
         return InPieces([add_soft_mark(b"".join(data.buffers[:2])), *data.buffers[2:]])
     return add_soft_mark(data)
 

@@ -86,7 +86,7 @@ class CallPreparer:
         return type(value) not in SCALARS and (is_record(type(value)) or not can_travel(value, pack_plain))
 
     def _refuse_records(self, arguments: Arguments) -> None:
-        """Refuse a dataclass or model that would not be rebuilt, with a better hint than that of `pack`."""
+        """Refuse a dataclass or model that would not be rebuilt, with a better hint than `pack` would give."""
         for name, value in arguments.items():
             if (
                 type(value) not in BUILT_INS
