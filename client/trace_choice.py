@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from ..common.errors import InvalidArgument, NotFound, shown
 from ..common.installation import install_hint
-from ..common.scalars import to_built_in
+from ..common.library_values import to_built_in
 
 if TYPE_CHECKING:
     from .tracing import Tracing

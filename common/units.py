@@ -15,7 +15,7 @@ from functools import lru_cache
 from typing import Final
 
 from .errors import InvalidArgument, shown
-from .scalars import to_built_in
+from .library_values import to_built_in
 
 type Duration = float | str | timedelta
 type Moment = datetime | float | str

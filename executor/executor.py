@@ -28,8 +28,8 @@ from ..client.types.checks import check_list
 from ..client.types.guesses import explain_attributes, explain_keywords, list_options, refuse_option
 from ..client.types.message_options import JobOptions
 from ..common.errors import InvalidArgument, PenstockError, shown
+from ..common.library_values import to_built_in
 from ..common.moved import keep_stored_names
-from ..common.scalars import to_built_in
 from ..common.signatures import read_signature
 from ..common.units import Duration
 from ..common.warnings import warn_once

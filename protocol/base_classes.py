@@ -1,11 +1,11 @@
 """Converts an object that carries no class to its base class, or explains why it cannot be sent."""
 
-import sys
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
 from ..common.errors import InvalidArgument, shown
+from ..common.library_values import get_loaded_class, is_numpy_scalar
 
 # An object that does not carry its class is sent as its base class. These converters bypass overridden methods,
 # because, for example, `str()` of a string enum returns its name.
@@ -56,19 +56,16 @@ def _is_equal(first: Any, second: Any, pack: Callable[[Any], bytes]) -> bool:
 
 def convert_to_base(value: Any) -> Any:
     """Return an object of a subclass as its base class, or None if it has no supported base class."""
-    # Convert a NumPy scalar that is a boolean, number or string to the Python type.
-    numpy_scalar = getattr(sys.modules.get("numpy"), "generic", ())  # Another thread may still be importing NumPy.
-    if isinstance(value, numpy_scalar) and value.dtype.kind in "biufcSU":
+    if is_numpy_scalar(value, "biufcSU"):  # These are booleans, numbers and strings.
         value = value.item()
     for base, convert in _BASES:
         if isinstance(value, base):
             return convert(value)
 
     # Convert a pandas time or duration to Python's type, unless it has nanoseconds, which would be lost.
-    pandas = sys.modules.get("pandas")
-    if type(value) is getattr(pandas, "Timestamp", None) and not value.nanosecond:
+    if type(value) is get_loaded_class("pandas", "Timestamp") and not value.nanosecond:
         return value.to_pydatetime()
-    if type(value) is getattr(pandas, "Timedelta", None) and not value.nanoseconds:
+    if type(value) is get_loaded_class("pandas", "Timedelta") and not value.nanoseconds:
         return value.to_pytimedelta()
     return None
 

@@ -11,7 +11,7 @@ from operator import call
 from typing import Any
 
 from ..common.errors import InvalidArgument, shown
-from ..common.scalars import to_built_in
+from ..common.library_values import to_built_in
 from ..common.units import (
     MOMENT_MAX_MS,
     MOMENT_SECONDS,

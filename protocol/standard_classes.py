@@ -14,6 +14,7 @@ from importlib import import_module
 from typing import Any, Final
 
 from ..common.errors import InvalidArgument
+from ..common.library_values import get_loaded_class
 from .time_zones import attach_zone, split_zone
 
 type Parts = list[Any]
@@ -55,9 +56,9 @@ def _find_splitter(cls: type) -> Splitter | None:
         if base in (Counter, OrderedDict, defaultdict):
             return _SPLITTERS["collections", base.__name__]
 
-    if (numpy := sys.modules.get("numpy")) and issubclass(cls, numpy.generic):
-        return _find_numpy_splitter(numpy, cls)
-    if issubclass(cls, getattr(sys.modules.get("pandas.tseries.offsets"), "BaseOffset", ())):
+    if issubclass(cls, get_loaded_class("numpy", "generic")):
+        return _find_numpy_splitter(sys.modules["numpy"], cls)
+    if issubclass(cls, get_loaded_class("pandas.tseries.offsets", "BaseOffset")):
         return _split_offset
     return None
 

@@ -28,6 +28,7 @@ from importlib import import_module
 from types import BuiltinFunctionType, CellType, CodeType, FunctionType, ModuleType, SimpleNamespace
 from typing import Any, Final, NamedTuple
 
+from ...common.library_values import get_loaded_class
 from ...common.system.file_system import identify_disk
 from ...common.warnings import warn_once
 from ...protocol.large_values import LARGE_BYTES
@@ -235,15 +236,15 @@ class Findings:
 
 def as_view(value: Any, candidates: Iterable[Any]) -> Any:
     """Return a stand-in that unpickles as a view if `value` is a NumPy view of one of the other values."""
-    numpy = sys.modules.get("numpy")
-    if numpy is None or type(value) is not numpy.ndarray or value.base is None:
+    array_class = get_loaded_class("numpy", "ndarray")
+    if type(value) is not array_class or value.base is None:
         return value
     if not any(value.base is candidate for candidate in candidates):
         return value
-    if type(base := value.base) is not numpy.ndarray or base.dtype.hasobject or not base.flags.c_contiguous:
+    if type(base := value.base) is not array_class or base.dtype.hasobject or not base.flags.c_contiguous:
         return value
     # The tuple has the arguments of `numpy.ndarray`: shape, dtype, buffer, offset in bytes, and strides.
-    return Reduced(numpy.ndarray, (value.shape, value.dtype, base, value.ctypes.data - base.ctypes.data, value.strides))
+    return Reduced(array_class, (value.shape, value.dtype, base, value.ctypes.data - base.ctypes.data, value.strides))
 
 
 def dump_function(function: Any, findings: Findings) -> Pickled:

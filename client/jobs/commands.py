@@ -7,7 +7,7 @@ from pathlib import PureWindowsPath
 from typing import Any, TypedDict
 
 from ...common.errors import InvalidArgument, shown
-from ...common.scalars import to_built_in
+from ...common.library_values import to_built_in
 from ..types.checks import check_list
 from ..types.job_errors import LEFT_OUT
 

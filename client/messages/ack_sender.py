@@ -24,7 +24,7 @@ from ...common.errors import (
     is_duplicate,
     shown,
 )
-from ...common.scalars import to_built_in
+from ...common.library_values import to_built_in
 from ...common.units import Duration, duration_ms, duration_text
 from ...protocol import wire
 from ...protocol.limits import DELAY_MAX_MS, REASON_MAX

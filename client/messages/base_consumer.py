@@ -16,7 +16,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from ...common.errors import Closed, InvalidArgument, Timeout, shown
-from ...common.scalars import to_built_in
+from ...common.library_values import to_built_in
 from ...common.units import Duration, duration_ms
 from ...protocol.job_needs import ROOM, Room
 from ..connection import operations

@@ -10,7 +10,7 @@ from itertools import chain, repeat
 from typing import Any
 
 from ...common.errors import InvalidArgument, TooLarge
-from ...common.scalars import to_built_in
+from ...common.library_values import to_built_in
 from ...common.units import Duration, duration_ms
 from ..connection.closing import Closing
 from ..connection.sync_methods import SyncMethods

@@ -8,7 +8,7 @@ from datetime import datetime
 from typing import Any
 
 from ...common.errors import Closed, InvalidArgument
-from ...common.scalars import to_built_in
+from ...common.library_values import to_built_in
 from ...common.units import Duration, duration_ms, moment_ms, normalize_text
 from ...protocol.incarnations import INCARNATION
 from ...protocol.limits import OFFSET_MAX

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from ...common.errors import InvalidArgument, shown
-from ...common.scalars import to_built_in
+from ...common.library_values import to_built_in
 from ...common.units import Duration, duration_ms
 from ...protocol.limits import DELAY_MAX_MS
 from ...protocol.queue_options import Options

@@ -1,11 +1,10 @@
 """The row types, and the requests that read rows."""
 
-import sys
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, NamedTuple, Protocol, runtime_checkable
 
 from ...common.errors import InvalidArgument, ProtocolError, Timeout, shown
-from ...common.scalars import to_built_in
+from ...common.library_values import is_numpy_scalar, to_built_in
 from ...protocol import values, wire
 from ...protocol.limits import ROWS_MAX
 from ...protocol.operations import KEY, NAME, PREFIX
@@ -58,9 +57,7 @@ class PackedRow(NamedTuple):
 
 def pack_row(value: Any) -> bytes:
     """Serialize the value of a row. A NumPy integer becomes an `int`, because the broker can add only to that."""
-    numpy = sys.modules.get("numpy")
-    is_numpy_integer = numpy is not None and isinstance(value, numpy.generic) and value.dtype.kind in "iu"
-    return values.pack(int(value) if is_numpy_integer else value)
+    return values.pack(int(value) if is_numpy_scalar(value, "iu") else value)
 
 
 class Leased(Protocol):

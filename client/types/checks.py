@@ -5,7 +5,7 @@ from types import CoroutineType
 from typing import Any
 
 from ...common.errors import InvalidArgument, shown
-from ...common.scalars import to_built_in
+from ...common.library_values import to_built_in
 
 
 def check_list[T](items: Iterable[T], name: str, expected: str) -> list[T]:

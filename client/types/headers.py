@@ -7,7 +7,7 @@ from typing import Any
 import msgpack
 
 from ...common.errors import InvalidArgument
-from ...common.scalars import to_built_in
+from ...common.library_values import to_built_in
 from ...protocol.headers import AFTER, DIGITS, FROM, KEY, RESERVED, SET_BY_CLIENTS
 from .checks import check_iterable
 

@@ -10,6 +10,8 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any, Final
 
+from ...common.library_values import get_loaded_class
+
 WRAPPERS_MAX: Final = 100  # An alias may stand for itself.
 _WRAPPERS: Final = (typing.Annotated, typing.Final, typing.Required, typing.NotRequired, typing.ReadOnly)
 
@@ -151,5 +153,4 @@ def is_named_tuple(cls: Any) -> bool:
 
 
 def is_time_of_pandas(cls: Any) -> bool:
-    pandas = sys.modules.get("pandas")
-    return any(cls is getattr(pandas, name, ...) for name in ("Timestamp", "Timedelta"))
+    return cls is get_loaded_class("pandas", "Timestamp") or cls is get_loaded_class("pandas", "Timedelta")

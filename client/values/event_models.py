@@ -6,6 +6,7 @@ from collections import deque
 from functools import partial
 from typing import Any
 
+from ...common.library_values import is_numpy_scalar
 from .event_declarations import select_sent_fields
 from .plain_values import cache_by_class, is_record
 from .prepared_json import list_computed_keys
@@ -18,8 +19,7 @@ def find_serializer(cls: type) -> Any:
 
 def convert_number(value: Any) -> Any:
     """Return the Python number or boolean for one of NumPy. Raises TypeError for any other value."""
-    is_scalar = isinstance(value, getattr(sys.modules.get("numpy"), "generic", ()))
-    if is_scalar and value.dtype.kind in "biuf":
+    if is_numpy_scalar(value, "biuf"):
         return float(value) if value.dtype.kind == "f" else value.item()
     raise TypeError(f"Object of type {type(value).__name__} is not JSON serializable")
 

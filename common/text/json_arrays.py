@@ -11,6 +11,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
+from ..library_values import get_loaded_class
+
 _NOT_FINITE: Final = frozenset({"nan", "inf", "-inf"})  # JSON has strings for these floats.
 _NUMBERS: Final = (bool, int, float)
 
@@ -21,14 +23,16 @@ def find_array_reader(annotation: Any) -> Callable[[Any], Any] | None:
     The function raises TypeError or ValueError if the JSON has another form.
     """
     cls = typing.get_origin(annotation) or annotation
-    numpy = sys.modules.get("numpy")
-    pandas = sys.modules.get("pandas")
-    if numpy and cls in (numpy.ndarray, numpy.ma.MaskedArray):
-        return partial(_read_array, _find_dtype(annotation), cls is not numpy.ndarray)
-    if numpy and cls in numpy.sctypeDict.values() and issubclass(cls, numpy.number | numpy.bool):
+    is_masked = cls is get_loaded_class("numpy.ma", "MaskedArray")
+    if is_masked or cls is get_loaded_class("numpy", "ndarray"):
+        return partial(_read_array, _find_dtype(annotation), is_masked)
+    numbers = get_loaded_class("numpy", "number"), get_loaded_class("numpy", "bool")
+    if isinstance(cls, type) and issubclass(cls, numbers) and cls in sys.modules["numpy"].sctypeDict.values():
         return partial(_read_scalar, cls)
-    if pandas and cls in (pandas.DataFrame, pandas.Series):
-        return _read_frame if cls is pandas.DataFrame else _read_series
+    if cls is get_loaded_class("pandas", "DataFrame"):
+        return _read_frame
+    if cls is get_loaded_class("pandas", "Series"):
+        return _read_series
     if hasattr(cls, "tocoo"):
         return partial(_read_sparse, cls)
     return None

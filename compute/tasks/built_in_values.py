@@ -5,14 +5,11 @@ A job would carry the value's own class, but a task that asks for a `str` or an 
 """
 
 import gc
-import sys
-from enum import Enum
-from pathlib import PurePath
 from typing import Any, Final
 
-from ...client.values.annotations import is_time_of_pandas
 from ...client.values.converter import TIMES, Converter
 from ...client.values.plain_values import BUILT_INS, SCALARS
+from ...common.library_values import get_loaded_class, is_numpy_scalar, to_built_in
 
 LEVELS_MAX: Final = 6  # This ends the search in a list that contains itself.
 
@@ -30,7 +27,7 @@ def simplify(converter: Converter, value: Any) -> Any:
         return next((candidate for candidate in candidates if candidate is not value), value)
 
     if converter.cls in SCALARS or converter.cls in TIMES or (converter.options and not converter.needs_rebuilding):
-        built_in = _to_built_in(value)
+        built_in = _convert_exactly(value)
         fits = converter.is_instance if converter.check is None else converter.check
         return built_in if built_in is not value and fits(built_in) else value
     return converter.replace_parts(value, simplify)
@@ -53,19 +50,11 @@ def _is_flat(converter: Converter, value: Any) -> bool:
     return False
 
 
-def _to_built_in(value: Any) -> Any:
-    """Return the value of a built-in class that stands for this one, or the value itself if there is none."""
-    if isinstance(value, PurePath):
-        return str(value)
-    if isinstance(value, Enum) and isinstance(value, str | int | float):
-        return value.value if value.value == value else value
+def _convert_exactly(value: Any) -> Any:
+    """Return the built-in value that stands for this one, or the value itself if that would lose nanoseconds."""
     if isinstance(value, bytearray):
         return bytes(value)
-    is_numpy_scalar = isinstance(value, getattr(sys.modules.get("numpy"), "generic", ()))
-    if is_numpy_scalar and value.dtype.kind in "biufSU":
-        return value.item()
-    if is_time_of_pandas(type(value)) and hasattr(value, "to_pydatetime"):
-        return value if value.nanosecond else value.to_pydatetime()
-    if is_time_of_pandas(type(value)):
+    if type(value) is get_loaded_class("pandas", "Timedelta"):
         return value if value.nanoseconds else value.to_pytimedelta()
-    return value
+    has_nanoseconds = type(value) is get_loaded_class("pandas", "Timestamp") and value.nanosecond
+    return value if has_nanoseconds or is_numpy_scalar(value, "mM") else to_built_in(value)

@@ -1,11 +1,11 @@
 """The error of a job whose function has returned a value that cannot be stored."""
 
-import sys
 from collections.abc import Sequence
 from typing import Any, Final
 
 from ...client.types.job_errors import safe_str
 from ...common.errors import InvalidArgument
+from ...common.library_values import get_loaded_class
 
 DID_RUN: Final = "the function did run, so the job is not retried"
 PICKLE_HINT: Final = "; with Executor(pickled_results=True), a call may return any object"
@@ -42,11 +42,11 @@ def result_error_in(error: BaseException | None) -> ResultError | None:
 
 def check_batch(task: str, results: object, count: int) -> Sequence[Any]:
     """Return what a batch task has returned for `count` jobs. Raises ResultError unless it has one result per job."""
-    numpy = sys.modules.get("numpy")
-    if numpy and isinstance(results, numpy.ndarray) and results.ndim:
+    array_class = get_loaded_class("numpy", "ndarray")
+    if isinstance(results, array_class) and results.ndim:
         if len(results) == count:
             # The array only stands in for a list, so its numbers and strings become Python's own.
-            if type(results) is numpy.ndarray and results.ndim == 1 and results.dtype.kind in "biufcSU":
+            if type(results) is array_class and results.ndim == 1 and results.dtype.kind in "biufcSU":
                 return list[Any](results.tolist())
             # The dtype kinds "V", "M" and "m" are records, dates and durations.
             # These have no plain form as NumPy scalars, so they stay arrays.

@@ -27,7 +27,7 @@ from ...common.errors import (
     TooLarge,
     shown,
 )
-from ...common.scalars import to_built_in
+from ...common.library_values import to_built_in
 from ...protocol.headers import FIRST_JOB, STUDY
 from ...protocol.job_status import JobStatus
 from ...protocol.large_values import Buffer, Ref, pack_stub

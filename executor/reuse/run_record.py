@@ -200,9 +200,11 @@ class RunRecord:
             calls = [self._unwritten.popleft() for _ in range(len(self._unwritten))]
             try:
                 self._write_calls(calls)
-            except PenstockError as error:
+            except BaseException as error:
                 # The next flush tries again. A reader ignores the calls that are then written twice.
                 self._unwritten.extendleft(reversed(calls))
+                if not isinstance(error, PenstockError):
+                    raise
                 _warn_of_failure(error)
                 return False
             return True

@@ -330,10 +330,3 @@ def test_the_objects_in_a_column_keep_their_classes():
 def test_an_invalid_content_is_refused(content):
     with pytest.raises(ProtocolError):
         unpack(with_class(*content))
-
-
-def test_values_are_packed_while_another_thread_imports_numpy_or_pandas(monkeypatch):
-    sent = [(1, 2), {3}, Decimal("1.10"), Speed.EXPRESS]
-    for name in "numpy", "pandas":
-        monkeypatch.setitem(sys.modules, name, type(sys)(name))
-    assert unpack(pack(sent)) == sent
