@@ -37,8 +37,9 @@ def keep_unknown_classes() -> Iterator[list[list[Any]]]:
         yield found
 
 
-def is_named_tuple(cls: type) -> bool:
-    return issubclass(cls, tuple) and type(getattr(cls, "_fields", None)) is tuple and hasattr(cls, "_make")
+def is_named_tuple(cls: Any) -> bool:
+    is_tuple = isinstance(cls, type) and issubclass(cls, tuple)
+    return is_tuple and type(getattr(cls, "_fields", None)) is tuple and hasattr(cls, "_make")
 
 
 def name_class(cls: type) -> ClassName:

@@ -11,6 +11,7 @@ from contextlib import suppress
 from typing import Any, Final
 
 from ...common.library_values import get_loaded_class
+from ...protocol.named_classes import is_named_tuple
 
 WRAPPERS_MAX: Final = 100  # An alias may stand for itself.
 _WRAPPERS: Final = (typing.Annotated, typing.Final, typing.Required, typing.NotRequired, typing.ReadOnly)
@@ -146,10 +147,6 @@ def find_required_keys(typed_dict: Any) -> frozenset[str]:
 def is_typed_dict(cls: Any) -> bool:
     """Return whether a class is a TypedDict. `typing.is_typeddict` does not know those of `typing_extensions`."""
     return isinstance(cls, type) and issubclass(cls, dict) and hasattr(cls, "__required_keys__")
-
-
-def is_named_tuple(cls: Any) -> bool:
-    return isinstance(cls, type) and issubclass(cls, tuple) and hasattr(cls, "_fields")
 
 
 def is_time_of_pandas(cls: Any) -> bool:

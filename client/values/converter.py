@@ -22,7 +22,8 @@ from types import NoneType
 from typing import Any, Final
 from uuid import UUID
 
-from .annotations import is_named_tuple, is_time_of_pandas, is_typed_dict, list_fields, only_stores_fields, resolve
+from ...protocol.named_classes import is_named_tuple
+from .annotations import is_time_of_pandas, is_typed_dict, list_fields, only_stores_fields, resolve
 from .plain_values import COLLECTIONS, SCALARS, is_converted, refill
 from .type_checks import check_of
 
@@ -70,7 +71,9 @@ class Converter:
             self.check = check_of(self.annotation)
         except Exception:  # For example, an alias names a class that does not exist at run time.
             log.debug("values are neither checked nor converted for an annotation", exc_info=True)
-            self.annotation, self.is_newer_form, self.check = Any, False, None
+            self.annotation = Any
+            self.is_newer_form = False
+            self.check = None
 
         origin = typing.get_origin(self.annotation) or self.annotation
         self.cls: Any = origin if isinstance(origin, type) or origin is typing.Literal else Any
@@ -111,6 +114,10 @@ class Converter:
             members = [member for member in self.arguments if not member.is_union]
             return frozenset().union(*(member.kept_types for member in members))
         return frozenset(_KEPT_TYPES.get(self.cls, ()))
+
+    def is_kept_list(self, value: Any) -> bool:
+        """Return whether a value is the annotated list, and its items need neither a check nor a conversion."""
+        return type(value) is list and self.cls is list and self.get_argument(0).kept_types.issuperset(map(type, value))
 
     @cached_property
     def lost_classes(self) -> frozenset[type]:
@@ -190,8 +197,7 @@ class Converter:
         if self.is_simple_dataclass:
             return self._has_unchanged_fields(value)
         if cls is list:
-            item = self.get_argument(0)
-            return item.kept_types.issuperset(map(type, value)) or all(map(item.arrives_unchanged, value))
+            return self.is_kept_list(value) or all(map(self.get_argument(0).arrives_unchanged, value))
         if cls in (tuple, dict):
             has_shape = self.has_shape(value) and (cls is not dict or {str}.issuperset(map(type, value)))
             return has_shape and all(converter.arrives_unchanged(part) for converter, part in self._list_parts(value))
@@ -223,9 +229,8 @@ class Converter:
         if self.is_dataclass:
             return [(converter, getattr(value, name, None)) for name, converter in self.fields.items()]
         if isinstance(value, dict):
-            key_converter, item_converter = self.get_argument(0), self.get_argument(1)
-            if is_typed_dict(self.cls):
-                key_converter = item_converter = ANY
+            key_converter = ANY if is_typed_dict(self.cls) else self.get_argument(0)
+            item_converter = ANY if is_typed_dict(self.cls) else self.get_argument(1)
             pairs = (((key_converter, key), (self.fields.get(key, item_converter), value[key])) for key in value)
             return [part for pair in pairs for part in pair]
         if is_named_tuple(self.cls):

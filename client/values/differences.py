@@ -12,8 +12,9 @@ from typing import Any, Final
 
 from ...common.errors import InvalidArgument
 from ...protocol import values
+from ...protocol.named_classes import is_named_tuple
 from ...protocol.time_zones import split_zone
-from .annotations import is_named_tuple, is_time_of_pandas
+from .annotations import is_time_of_pandas
 from .plain_values import BUILT_INS, EVERYTHING, fields_of, is_converted, is_model, is_record, validate_model
 
 _SEQUENCES: Final = (list, tuple, deque)

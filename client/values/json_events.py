@@ -8,7 +8,6 @@ import json
 import math
 import sys
 from collections import deque
-from collections.abc import Iterator
 from contextlib import suppress
 from datetime import date, datetime, time, timedelta
 from enum import Enum
@@ -22,7 +21,7 @@ from .event_models import convert_number, dump_model, find_serializer, has_nan
 from .event_reader import read_event
 from .event_zones import format_zones
 from .flat_events import find_flat_class
-from .plain_values import AS_STRINGS, COLLECTIONS, EVERYTHING, fields_of, is_record
+from .plain_values import AS_STRINGS, EVERYTHING, fields_of, is_record, iterate_parts
 
 JSON_TYPES: Final = JSON_SCALARS | {list, dict}
 CHANGE_HINT: Final = (
@@ -57,7 +56,7 @@ def encode_event(event: Any) -> tuple[bytes, str]:
 
     text = _dump(event)
     body = text.encode(errors="backslashreplace")
-    parts = [*_walk(event)]
+    parts = [part for part in iterate_parts(event, select_sent_fields) if not _fits_json(part)]
     _refuse_secrets(parts, text)
     zones = format_zones([part for part in parts if isinstance(part, datetime | time)], text)
     if is_record(cls):
@@ -65,10 +64,14 @@ def encode_event(event: Any) -> tuple[bytes, str]:
         _refuse_null_for_nan(parts, text)
         return body, zones
 
-    for part in _walk(event, enters_records=False):
+    for part in iterate_parts(event, get_fields=lambda record: {}):
         if is_record(type(part)) and not _is_proven(part):
             encode_event(part)  # This checks it against its own class.
     return body, zones
+
+
+def _fits_json(part: Any) -> bool:
+    return math.isfinite(part) if type(part) is float else type(part) in JSON_SCALARS
 
 
 def _is_proven(record: Any) -> bool:
@@ -118,17 +121,6 @@ def _convert_keys(value: Any) -> Any:
         if isinstance(plain_key, list | dict):
             raise TypeError(f"a {type(key).__name__} cannot be a key in JSON; use strings, numbers or dates as keys")
     return dict(zip(keys, map(_convert_keys, value.values()), strict=True))
-
-
-def _walk(value: Any, enters_records: bool = True) -> Iterator[Any]:
-    """Yield a value and all its sent parts, in the order of their JSON, except the scalars that JSON can hold."""
-    yield value
-    parts = select_sent_fields(value) if enters_records and is_record(type(value)) else value
-    if isinstance(parts, dict):
-        parts = [part for pair in parts.items() for part in pair]
-    for part in parts if isinstance(parts, (*COLLECTIONS, deque)) else ():
-        if type(part) not in JSON_SCALARS or (type(part) is float and not math.isfinite(part)):
-            yield from _walk(part, enters_records)
 
 
 def _refuse_secrets(parts: list[Any], text: str) -> None:

@@ -8,19 +8,21 @@ import copy
 import dataclasses
 import sys
 from collections import Counter, OrderedDict, defaultdict, deque
-from collections.abc import Callable, Container, Iterable
+from collections.abc import Callable, Container, Iterable, Iterator
 from contextlib import suppress
 from datetime import date, datetime
 from decimal import Decimal
 from enum import Enum
 from functools import lru_cache, partial
+from itertools import chain
 from pathlib import PurePath
 from typing import Any, Final, Literal, NamedTuple
 from uuid import UUID
 
 from ...common.errors import InvalidArgument
 from ...protocol import values
-from .annotations import is_named_tuple, is_time_of_pandas
+from ...protocol.named_classes import is_named_tuple
+from .annotations import is_time_of_pandas
 
 AS_STRINGS: Final = (UUID, Decimal, PurePath)
 SCALARS: Final = frozenset({type(None), bool, int, float, str, bytes})
@@ -101,6 +103,8 @@ def to_plain(value: Any, fields: Fields = "all", keeps_classes: bool = False) ->
     cls = type(value)
     if cls in SCALARS or cls in (date, datetime) or (keeps_classes and cls in AS_STRINGS):
         return value
+    if cls is list and SCALARS.issuperset(map(type, value)):
+        return value.copy()
     if is_record(cls) and not is_model(cls) and not isinstance(value, Enum):
         return {name: to_plain(item, fields, keeps_classes) for name, item in fields_of(value).items()}
     if isinstance(value, (Enum, *AS_STRINGS)):
@@ -264,6 +268,20 @@ def fields_of(value: Any) -> dict[str, Any]:
     if is_model(type(value)):
         return {name: getattr(value, name, None) for name in type(value).model_fields} | (value.model_extra or {})
     return {name: getattr(value, name) for name in list_field_names(type(value)) if hasattr(value, name)}
+
+
+def iterate_parts(value: Any, get_fields: Callable[[Any], dict[str, Any]] = fields_of) -> Iterator[Any]:
+    """Yield a value and its parts at any depth, with each key before its item. `get_fields` looks into records."""
+    yield value
+    parts = get_fields(value) if is_record(type(value)) else value
+    if isinstance(parts, dict):
+        parts = [*chain.from_iterable(parts.items())]
+    if isinstance(parts, (*COLLECTIONS, deque)):
+        for part in parts:
+            if type(part) in SCALARS:  # This saves a generator.
+                yield part
+            else:
+                yield from iterate_parts(part, get_fields)
 
 
 @cache_by_class

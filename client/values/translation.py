@@ -24,7 +24,8 @@ from ...common.errors import InvalidArgument, shown
 from ...common.text.json_arrays import find_array_reader
 from ...common.units import duration_ms
 from ...protocol.digits import WrittenFloat, drop_digits, has_digits
-from .annotations import find_required_keys, is_named_tuple, is_time_of_pandas, is_typed_dict
+from ...protocol.named_classes import is_named_tuple
+from .annotations import find_required_keys, is_time_of_pandas, is_typed_dict
 from .converter import ANY, DICT_SUBCLASSES, MAPPINGS, SEQUENCES, SETS, TIMES, Converter
 from .durations import read_exact_duration
 from .plain_values import (
@@ -76,11 +77,13 @@ def _explain(error: Any, label: str, converter: Converter) -> InvalidArgument:
     hint = f"give {format_annotation(converter.annotation)}"
     text = f"is {shown(problem['input'])} ({problem['msg']})"
     if isinstance(cause := problem.get("ctx", {}).get("error"), MismatchError):
-        text, hint = str(cause), cause.hint
+        text = str(cause)
+        hint = cause.hint
     elif problem["type"] in ("missing", "extra_forbidden") and location:
         text = f"{'lacks the' if problem['type'] == 'missing' else 'has no'} field {location.pop()!r}"
     if location[-1:] == ["[key]"]:
-        label, location = f"a key of {label}", location[:-2]
+        label = f"a key of {label}"
+        del location[-2:]
     path = "".join(f".{part}" if str(part).isidentifier() else f"[{part!r}]" for part in location)
     return InvalidArgument(f"{label}{path} {text}", hint)
 
@@ -156,7 +159,8 @@ def _translate(converter: Converter, reading: Reading) -> Any:
 
     # The constructor of a dataclass knows its required fields best, but an event's error should name the missing one.
     fields = {name: NotRequired[delegate(converter.fields.get(name, ANY))] for name in _list_names(converter)}
-    for field in dataclasses.fields(cls) if converter.is_dataclass else ():
+    dataclass_fields = dataclasses.fields(cls) if converter.is_dataclass else ()
+    for field in dataclass_fields:
         part = converter.fields.get(field.name, ANY)
         if field.default is None:  # People write `name: str = None`.
             fields[field.name] = NotRequired[delegate(part) | None]
@@ -199,7 +203,8 @@ def _read_mapping(converter: Converter, reading: Reading, plain: Any) -> Any:
     if is_subclass and type(plain) is dict and not is_requested:
         return converter.restore(plain, reading.classes)  # A Python caller has passed a plain dictionary.
 
-    key_types, item_types = converter.get_argument(0).kept_types, converter.get_argument(1).kept_types
+    key_types = converter.get_argument(0).kept_types
+    item_types = converter.get_argument(1).kept_types
     items = plain
     if not (key_types.issuperset(map(type, plain)) and item_types.issuperset(map(type, plain.values()))):
         try:
@@ -254,7 +259,9 @@ def _read_dataclass(converter: Converter, reading: Reading, plain: Any) -> Any:
         return validator.validate_python(plain, strict=False, by_name=True)
 
     fields = {field.name: field for field in dataclasses.fields(cls)}
-    for name in plain.keys() & fields.keys() - converter.fields.keys() if reading.is_event else ():
+    unresolved_names = (plain.keys() & fields.keys()) - converter.fields.keys()
+    if reading.is_event and unresolved_names:
+        name = min(unresolved_names)
         hint = "define or import that class at the top of the module, outside `if TYPE_CHECKING`"
         missing = format_annotation(fields[name].type)
         raise InvalidArgument(f"the type {missing!r} of {cls.__name__}.{name} cannot be found", hint)
@@ -272,7 +279,8 @@ def _read_dataclass(converter: Converter, reading: Reading, plain: Any) -> Any:
 
 def _has_only_kept_fields(converter: Converter, plain: dict[str, Any]) -> bool:
     for name, field in converter.fields.items():
-        if type(plain.get(name, ...)) not in field.kept_types:
+        item = plain.get(name, ...)
+        if type(item) not in field.kept_types and not field.is_kept_list(item):
             return False
     return len(plain) == len(converter.fields)
 

@@ -4,12 +4,12 @@
 function that tests `speed is Speed.EXPRESS` would silently take the wrong branch.
 """
 
-from collections import Counter, deque
-from collections.abc import Callable, Iterable, Iterator
+from collections import Counter
+from collections.abc import Callable, Iterable
 from enum import Enum
 from typing import Any
 
-from ...client.values.plain_values import COLLECTIONS, fields_of, is_record
+from ...client.values.plain_values import iterate_parts
 from ...common.errors import InvalidArgument
 from ...protocol.values import LostMember, lost_members
 
@@ -26,9 +26,8 @@ def read_with_members[T](read: Callable[..., T], *args: Any) -> T:
 
 def check_rebuilt(lost: Iterable[LostMember], arguments: Any) -> None:
     """Raise InvalidArgument unless annotations have rebuilt each lost member, perhaps as a class of another module."""
-    available = Counter[tuple[str, str | None]](
-        (type(member).__name__, member.name) for member in _iterate_members(arguments)
-    )
+    members = [part for part in iterate_parts(arguments) if isinstance(part, Enum)]
+    available = Counter[tuple[str, str | None]]((type(member).__name__, member.name) for member in members)
     for module, path, name in lost:
         key = path.rpartition(".")[2], name
         if not available[key]:
@@ -37,12 +36,3 @@ def check_rebuilt(lost: Iterable[LostMember], arguments: Any) -> None:
                 f"import {path} at the top of the tasks' module, and not inside a function or under TYPE_CHECKING",
             )
         available[key] -= 1
-
-
-def _iterate_members(value: Any) -> Iterator[Enum]:
-    if isinstance(value, Enum):
-        yield value
-    parts = fields_of(value) if is_record(type(value)) else value
-    if isinstance(parts, (dict, deque, *COLLECTIONS)):
-        for part in parts.items() if isinstance(parts, dict) else parts:
-            yield from _iterate_members(part)

@@ -4,8 +4,7 @@ Plain forms are preferred even where `pack` could carry the class, because the i
 them. Decision 73 has the order of the forms.
 """
 
-from collections import deque
-from collections.abc import Container, Iterator
+from collections.abc import Container
 from contextlib import suppress
 from enum import Enum
 from itertools import product
@@ -17,14 +16,13 @@ from ...client.values.converter import ANY, Converter
 from ...client.values.differences import difference
 from ...client.values.plain_values import (
     BUILT_INS,
-    COLLECTIONS,
     JSON,
     NEWER_FORMS,
     PACKED,
     SCALARS,
     can_travel,
-    fields_of,
     is_record,
+    iterate_parts,
     to_plain,
 )
 from ...client.values.rebuilding import FEWEST_FIELDS, convert_checked
@@ -57,6 +55,9 @@ class CallPreparer:
         if not (self._typed or self._conversions.rebuilt) and SCALARS.issuperset(map(type, passed.values())):
             return PreparedCall(passed, passed)
 
+        if (body := self._convert_simple_records(passed)) is not None:
+            return PreparedCall(passed, body, is_converted=True)
+
         arguments = self._conversions.simplify(passed)
         if arguments is passed and not (self._conversions.rebuilt or self._conversions.restored):
             self._refuse_records(arguments)
@@ -76,9 +77,34 @@ class CallPreparer:
         self._refuse_records(arguments)
         body = dict(arguments)
         classes: dict[str, frozenset[str]] = {}
-        for name, value in arguments.items() if self._conversions.restored or self._typed else ():
-            body[name] = self._drop_classes(name, value, classes)
+        if self._conversions.restored or self._typed:
+            for name, value in arguments.items():
+                body[name] = self._drop_classes(name, value, classes)
         return PreparedCall(received, body, False, classes)
+
+    def _convert_simple_records(self, passed: Arguments) -> dict[str, Any] | None:
+        """Return the body of a call with dataclasses whose types prove that they arrive unchanged, or else None.
+
+        This is a fast path for `_convert`, which gives the same body.
+        """
+        body = dict(passed)
+        has_record = False
+        for name, value in passed.items():
+            converter = self._conversions.rebuilt.get(self._conversions.get_parameter(name), ANY)
+            if converter.named_classes or converter.has_newer_form:  # These need the header CLASSES.
+                return None
+            if type(value) in converter.kept_types:
+                continue
+            if not converter.is_dataclass:
+                return None
+            try:
+                if not converter.arrives_unchanged(value):
+                    return None
+                body[name] = to_plain(value)
+            except RecursionError:  # `_convert` explains that.
+                return None
+            has_record = True
+        return body if has_record else None
 
     def _needs_conversion(self, name: str, value: Any, simplified: Any) -> bool:
         if self._conversions.get_parameter(name) not in self._conversions.rebuilt:
@@ -149,7 +175,7 @@ class CallPreparer:
     def is_changed_by_rebuilding(self, arguments: Arguments) -> bool:
         """Return whether the header TYPED would change or refuse these arguments."""
         with suppress(InvalidArgument):
-            return [*_iter_classes(arguments)] != [*_iter_classes(self._conversions.rebuild(arguments, PACKED))]
+            return _list_classes(arguments) != _list_classes(self._conversions.rebuild(arguments, PACKED))
         return True
 
     def is_read_differently(self, arguments: Arguments, is_text: bool) -> bool:
@@ -161,7 +187,7 @@ class CallPreparer:
             now = (
                 self._conversions.from_text(arguments) if is_text else self._conversions.rebuild(arguments, FROM_CALLER)
             )
-            return [*_iter_classes(before)] != [*_iter_classes(now)]
+            return _list_classes(before) != _list_classes(now)
         return True
 
 
@@ -173,13 +199,9 @@ def _find_classes(converter: Converter, value: Any) -> frozenset[type]:
     """Return the classes that can be restored, and that both the annotation and the value have."""
     with suppress(RecursionError):  # A value that contains itself is refused when it is packed.
         if converter.named_classes:
-            return converter.named_classes.intersection(_iter_classes(value))
+            return converter.named_classes.intersection(map(type, iterate_parts(value)))
     return frozenset()
 
 
-def _iter_classes(value: Any) -> Iterator[type]:
-    yield type(value)
-    parts = fields_of(value) if is_record(type(value)) else value
-    if isinstance(parts, (dict, deque, *COLLECTIONS)):
-        for part in [*parts, *parts.values()] if isinstance(parts, dict) else parts:
-            yield from [type(part)] if type(part) in SCALARS else _iter_classes(part)
+def _list_classes(value: Any) -> list[type]:
+    return [*map(type, iterate_parts(value))]

@@ -102,7 +102,7 @@ class Conversions:
     def restore(self, arguments: Arguments, classes: Classes) -> dict[str, Any]:
         """Give arguments the classes with which they were passed. Nothing else is converted."""
         restored = dict(arguments)
-        for name, value in arguments.items() if classes else ():
+        for name, value in arguments.items():
             parameter = self.get_parameter(name)
             if parameter in classes and parameter in self.restored:
                 restored[name] = self.restored[parameter].restore(value, classes[parameter])

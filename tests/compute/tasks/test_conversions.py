@@ -342,6 +342,7 @@ from penstock.testing import Broker
 @dataclasses.dataclass
 class Size:
     width: int
+    steps: list[float]
 
 @penstock.task
 def plain(numbers: list[float], names: dict[str, int], day: datetime.date, path: pathlib.Path, size: Size) -> Size:
@@ -349,8 +350,8 @@ def plain(numbers: list[float], names: dict[str, int], day: datetime.date, path:
 
 with Broker() as broker:
     client = broker.connect()
-    jobs = [plain.submit(client, [1.5], {}, datetime.date.today(), pathlib.Path("a"), Size(1))]
-    text = {"numbers": [1], "names": {"a": 1}, "day": "2030-01-31", "path": "a", "size": {"width": 2}}
+    jobs = [plain.submit(client, [1.5], {}, datetime.date.today(), pathlib.Path("a"), Size(1, [0.5]))]
+    text = {"numbers": [1], "names": {"a": 1}, "day": "2030-01-31", "path": "a", "size": {"width": 2, "steps": []}}
     jobs.append(client.submit("plain", text, task=JobSpec("plain", None, {}).as_text()))
     broker.run_tasks("plain", plain)
     print([job.result() for job in jobs], "pydantic" in sys.modules)
@@ -360,7 +361,7 @@ with Broker() as broker:
 @pytest.mark.slow
 def test_simple_annotations_do_not_import_pydantic():
     done = subprocess.run([sys.executable, "-P", "-c", PLAIN_PROGRAM], capture_output=True, text=True, timeout=60)
-    assert done.stdout == "[Size(width=1), {'width': 2}] False\n", done.stderr
+    assert done.stdout == "[Size(width=1, steps=[0.5]), {'width': 2, 'steps': []}] False\n", done.stderr
 
 
 @pytest.mark.parametrize("make_rows", [list, iter])
