@@ -4,6 +4,7 @@ Plain forms are preferred even where `pack` could carry the class, because the i
 them. Decision 73 has the order of the forms.
 """
 
+from collections import Counter
 from collections.abc import Container
 from contextlib import suppress
 from enum import Enum
@@ -27,7 +28,7 @@ from ...client.values.plain_values import (
 )
 from ...client.values.rebuilding import FEWEST_FIELDS, convert_checked
 from ...common.errors import InvalidArgument
-from ...protocol.values import pack_plain, unpack
+from ...protocol.values import pack, pack_plain, unpack
 from .conversions import FROM_CALLER, NO_CLASSES, Arguments, Classes, Conversions
 
 _FORMS: Final = [*product((False, True), FEWEST_FIELDS)]  # The plain form first, and then the form with classes.
@@ -158,7 +159,7 @@ class CallPreparer:
         for convert in _repack, to_plain:
             with suppress(InvalidArgument, RecursionError, TypeError, ValueError):
                 plain = convert(value)
-                if not difference(value, self._read_unconverted({name: plain}, entry)[name], name):
+                if _is_same(value, self._read_unconverted({name: plain}, entry)[name]):
                     classes |= entry
                     # Without `typed`, the plain value of an enum must not share the id of its member. The header still
                     # helps a pool that knows the enum under another name.
@@ -193,6 +194,13 @@ class CallPreparer:
 
 def _repack(value: Any) -> Any:
     return unpack(pack_plain(value))
+
+
+def _is_same(sent: Any, arrived: Any) -> bool:
+    """Return whether a value has arrived equal, and with all the classes that `pack` would have carried."""
+    if difference(sent, arrived, ""):
+        return False
+    return Counter(_list_classes(unpack(pack(sent)))) == Counter(_list_classes(unpack(pack(arrived))))
 
 
 def _find_classes(converter: Converter, value: Any) -> frozenset[type]:

@@ -1,6 +1,6 @@
 """A named tuple, `Counter` or `OrderedDict` arrives with its class only if the sender has passed one."""
 
-from collections import Counter, defaultdict, deque
+from collections import Counter, OrderedDict, defaultdict, deque
 from dataclasses import dataclass
 from typing import NamedTuple
 
@@ -19,6 +19,10 @@ class Point(NamedTuple):
 class Size(NamedTuple):
     width: int
     height: int
+
+
+class Labelled(NamedTuple):
+    item: object
 
 
 class Fit(NamedTuple):
@@ -131,3 +135,17 @@ def test_a_deque_in_a_model_keeps_its_maximum_length(broker, client):
 
     values = run(broker, client, slide, Window(values=deque([1.0, 2.0], 2))).result().values
     assert (values, values.maxlen) == (deque([2.0, 3.0]), 2)
+
+
+@pytest.mark.parametrize("typed", [None, True])
+@pytest.mark.parametrize(
+    "item",
+    [numpy.float32(0.5), numpy.int64(3), bytearray(b"a"), numpy.rec.array([(4, 0.5)], dtype="i2,f4")],
+    ids=lambda item: type(item).__name__,
+)
+def test_the_items_of_an_annotated_container_keep_their_classes(broker, client, item, typed):
+    def describe(items: OrderedDict, labelled: Labelled):
+        return [type(part).__name__ for part in (items, items["a"], labelled, labelled.item)]
+
+    job = run(broker, client, describe, OrderedDict(a=item), Labelled(item), typed=typed)
+    assert job.result() == ["OrderedDict", type(item).__name__, "Labelled", type(item).__name__]
