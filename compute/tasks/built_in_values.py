@@ -5,6 +5,7 @@ A job would carry the value's own class, but a task that asks for a `str` or an 
 """
 
 import gc
+from datetime import datetime
 from typing import Any, Final
 
 from ...client.values.converter import TIMES, Converter
@@ -27,7 +28,7 @@ def simplify(converter: Converter, value: Any) -> Any:
         return next((candidate for candidate in candidates if candidate is not value), value)
 
     if converter.cls in SCALARS or converter.cls in TIMES or (converter.options and not converter.needs_rebuilding):
-        built_in = _convert_exactly(value)
+        built_in = _convert_exactly(value, converter.cls)
         fits = converter.is_instance if converter.check is None else converter.check
         return built_in if built_in is not value and fits(built_in) else value
     return converter.replace_parts(value, simplify)
@@ -50,11 +51,17 @@ def _is_flat(converter: Converter, value: Any) -> bool:
     return False
 
 
-def _convert_exactly(value: Any) -> Any:
+def _convert_exactly(value: Any, annotated: Any) -> Any:
     """Return the built-in value that stands for this one, or the value itself if that would lose nanoseconds."""
     if isinstance(value, bytearray):
         return bytes(value)
     if type(value) is get_loaded_class("pandas", "Timedelta"):
         return value if value.nanoseconds else value.to_pytimedelta()
-    has_nanoseconds = type(value) is get_loaded_class("pandas", "Timestamp") and value.nanosecond
-    return value if has_nanoseconds or is_numpy_scalar(value, "mM") else to_built_in(value)
+    if type(value) is get_loaded_class("pandas", "Timestamp") and value.nanosecond:
+        return value
+    if not is_numpy_scalar(value, "mM"):
+        return to_built_in(value)
+
+    is_moment = annotated is datetime and value.dtype.kind == "M"  # With days as its unit, it would become a date.
+    built_in = to_built_in(value.astype("M8[us]") if is_moment else value)
+    return built_in if type(value)(built_in) == value else value

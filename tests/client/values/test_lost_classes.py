@@ -2,6 +2,7 @@
 
 from collections import Counter, OrderedDict, defaultdict, deque
 from dataclasses import dataclass
+from datetime import date, datetime, timedelta
 from typing import NamedTuple
 
 import numpy
@@ -149,3 +150,28 @@ def test_the_items_of_an_annotated_container_keep_their_classes(broker, client, 
 
     job = run(broker, client, describe, OrderedDict(a=item), Labelled(item), typed=typed)
     assert job.result() == ["OrderedDict", type(item).__name__, "Labelled", type(item).__name__]
+
+
+@pytest.mark.parametrize("typed", [None, True])
+@pytest.mark.parametrize(
+    ("annotation", "sent", "expected"),
+    [
+        (datetime, numpy.datetime64("2030-01-02T03:00", "ns"), datetime(2030, 1, 2, 3)),
+        (datetime, numpy.datetime64("2030-01-02"), datetime(2030, 1, 2)),
+        (date, numpy.datetime64("2030-01-02"), date(2030, 1, 2)),
+        (timedelta, numpy.timedelta64(90, "s"), timedelta(seconds=90)),
+    ],
+)
+def test_a_time_of_numpy_arrives_as_the_annotated_class(broker, client, annotation, sent, expected, typed):
+    def show(moment: annotation):
+        return repr(moment)
+
+    assert run(broker, client, show, sent, typed=typed).result() == repr(expected)
+
+
+def test_a_time_of_numpy_keeps_its_nanoseconds(broker, client):
+    def show(moment: datetime):
+        return repr(moment)
+
+    sent = numpy.datetime64("2030-01-02T03:00:00.000000001")
+    assert run(broker, client, show, sent).result() == repr(sent)
