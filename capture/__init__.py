@@ -6,7 +6,7 @@
 | `fingerprint.py` | all code and values on which a function depends |
 | `state/` | what the program has changed in its modules and libraries: globals, settings and seeds |
 | `objects/` | functions, classes and arguments, as pickles and as digests |
-| `code/` | the program's own modules, and the bundle in which they travel |
+| `code/` | the script's statements, and the bundle in which the program's modules travel |
 
-Start reading at `code/modules.py`, and then `objects/pickling.py`.
+Start reading at `code/bundle.py`, and then `objects/pickling.py`.
 """

@@ -24,10 +24,10 @@ from types import CodeType, FunctionType, ModuleType
 from typing import Any, Final, NamedTuple
 
 from ..common.moved import get_stored_name
-from .code import modules
+from ..sources import modules
+from ..sources.modules import Source, Sources, attributes_of, codes_in, script
 from .code.constants import ATOMS, LOOK_UPS, find_query_variables, names_in_strings
 from .code.hints import EVALUATORS, find_hinted_globals, read_annotations
-from .code.modules import Source, Sources, attributes_of, codes_in, script
 from .code.surroundings import imports_of
 from .declarations import drop_random_hash, has_factory, is_generated, list_declarations
 from .objects import definitions, namesakes

@@ -17,10 +17,11 @@ _MOVED: Final = {
     ("cli.cluster", "executor.cluster"): "lead left_over node_pool provider run setup",
     ("client", "executor"): "executor",
     ("client.code", "capture"): "state",
-    ("client.code", "capture.code"): "autoreload bundle constants modules statements surroundings variables",
+    ("client.code", "capture.code"): "bundle constants statements surroundings variables",
     ("client.code", "capture.objects"): "definitions digests imported pickling reducers unpickling",
     ("client.code", "executor"): "blocks calls map_progress map_results shared_values stages study",
     ("client.code", "executor.cluster"): "node_setup",
+    ("client.code", "sources"): "autoreload modules",
     ("client.code.state", "capture.objects"): "contents",
     ("client.code.state", "capture.state"): (
         "imports libraries loggers merging packing ranks reach receiving seeds sending settings"
@@ -31,12 +32,10 @@ _MOVED: Final = {
     ("client.reuse", "executor.reuse"): "calls samples",
     ("compute", "capture"): "inputs",
     ("compute.inputs", "capture.inputs"): "commands footprint libraries objects observer origins recorder",
-    ("compute.tasks", "capture.code"): "frozen",
-    ("compute.tasks", "compute.calls"): (
-        "blocks bundles command_output commands functions import_faults listed_values parent_values "
-        "program_state programs recorded_calls reuse_check"
-    ),
+    ("compute.tasks", "compute.calls"): "blocks command_output commands functions import_faults parent_values",
     ("compute.tasks", "compute.loading"): "import_watch pool_code task_module task_packages",
+    ("compute.tasks", "compute.programs"): "bundles listed_values program_state programs recorded_calls reuse_check",
+    ("compute.tasks", "sources"): "frozen",
     ("peers", "common"): "durable_file errors installation lazy_names stderr_log system units",
     ("peers", "protocol"): (
         "access arrays bundles headers job_needs job_status kinds large_values limits log_lines message_options "

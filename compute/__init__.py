@@ -9,7 +9,8 @@
 | `rank/` | worker processes and MPI processes | calls the tasks |
 | `protocol/` | all pool processes | the frames and shared files through which these processes communicate |
 | `loading/` | all pool processes | imports the modules that define the tasks |
-| `calls/` | all pool processes | the built-in tasks that run an executor's calls and commands |
+| `calls/` | all pool processes | turns jobs into calls, also for the built-in tasks that run functions and commands |
+| `programs/` | workers, on demand | loads a shipped program, and records the inputs of its calls |
 | `tasks/` | all pool processes, and applications | `@task`, `current_job()` and argument validation |
 | `process/` | all pool processes | operating system helpers, such as exiting with the parent process |
 

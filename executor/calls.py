@@ -32,17 +32,17 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from ..capture.code.bundle import digest_of
 from ..capture.code.constants import constants_of
-from ..capture.code.modules import Sources
 from ..capture.code.statements import script_texts
 from ..capture.code.surroundings import warn_of_unsent_variables
 from ..capture.state.evaluators import EvaluatorSearch
 from ..capture.state.ranks import check_mpi_call
 from ..capture.state.sending import StateSender
+from ..client.code.function_jobs import function_job, make_pickling_error
 from ..client.code.program import BundleSettings, Program, may_take_code
 from ..client.connection.connection import Connection
 from ..client.connection.operations import list_pool_offers
 from ..client.connection.steps import Deadline, within
-from ..client.jobs.functions import VERSIONED_CALL, function_job, make_pickling_error, make_python_mismatch_error
+from ..client.jobs.functions import VERSIONED_CALL, make_python_mismatch_error
 from ..client.jobs.inputs import CLASSES, Inputs
 from ..client.jobs.spec import JobSpec, PackedJob
 from ..client.types.calls import SCALARS
@@ -52,6 +52,7 @@ from ..protocol import values
 from ..protocol.headers import AS_TASK, CALL, CALLED, STATE, TARGET, without_suffix
 from ..protocol.pythons import python_of_task
 from ..protocol.reuse import DISCARD, SAVED_VALUES
+from ..sources.modules import Sources
 from .descriptions import Describer, describe
 from .shared_values import SharedValues
 

@@ -21,9 +21,9 @@ import penstock.executor
 from ..client.connection.steps import Deadline
 from ..client.jobs.functions import FUNCTIONS_QUEUE
 from ..client.jobs.inputs import Handle, contains
+from ..client.jobs.reuse_options import NO_REUSE, check_version, retention_options, reuse_ms_of
 from ..client.jobs.spec import JOB_NAMES, Reuse, check_job_names, list_job_options, spec_for, with_lists
 from ..client.jobs.support import EXECUTOR, LOCAL
-from ..client.reuse.options import NO_REUSE, check_version, retention_options, reuse_ms_of
 from ..client.types.checks import check_list
 from ..client.types.guesses import explain_attributes, explain_keywords, list_options, refuse_option
 from ..client.types.message_options import JobOptions

@@ -9,9 +9,9 @@ from functools import partial
 from types import FunctionType
 from typing import Any, NamedTuple
 
+from ..client.jobs.reuse_options import reuse_ms_of
 from ..client.jobs.spec import JobSpec, Reuse, spec_for, warn_of_partial, with_context
 from ..client.jobs.support import EXECUTOR, LOCAL
-from ..client.reuse.options import reuse_ms_of
 from ..common.library_values import to_built_in
 from ..common.warnings import warn_once
 from ..protocol.markers import is_task

@@ -8,9 +8,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from ..capture.code.own_files import LOCK, OWN
 from ..common.errors import AlreadyExists, InvalidArgument, NotFound, PenstockError
 from ..common.system import system
+from ..sources.own_files import LOCK, OWN
 from .cluster_settings import START_ONCE_HINT, count_script_copies
 
 OPENED: Final = "opened"  # The file that shows that a study is ready for new calls.

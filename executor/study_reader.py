@@ -17,8 +17,8 @@ from ..client.login.keys import KEY_FILE
 from ..common.errors import AlreadyExists, PenstockError
 from ..common.sockets.curve import pair_of
 from ..common.warnings import warn
+from ..embedded.read_only_broker import ServedBackup, shown
 from ..protocol.users.addresses import Token
-from ..testing.read_only_broker import ServedBackup, shown
 from .client_access import connection_of
 from .study import DATA, READERS_KEY, RUN, user_of
 

@@ -6,8 +6,8 @@ from collections.abc import Callable, Iterable
 from functools import cache
 from typing import Any
 
-from ..capture.code import modules
 from ..compute.tasks.hooks import Hook
+from ..sources import modules
 
 
 def hooks_for(namespaces: Iterable[dict[str, Any]]) -> Callable[[Hook], bool]:

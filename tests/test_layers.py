@@ -10,7 +10,8 @@ import pytest
 from kit.desk import desk, shared_daemon  # noqa: F401
 from kit.project import DIRECTORIES, PYPROJECT, ROOT
 
-BASE = {"protocol", "common"}
+BASE = {"sources", "protocol", "common"}
+SECOND_PART = ("capture", "executor", "client.code", "client.reuse", "compute.programs")
 # These directories of tests/ test the whole system, or have no counterpart in the package.
 OWN_TEST_DIRECTORIES = {
     "benchmarks", "entry_points", "faults", "fuzz", "hpc", "kit", "laws", "manual", "powercut", "release", "sim",
@@ -39,7 +40,7 @@ def test_the_import_contracts_equal_the_table():
     for contract in contracts:
         for protected in contract.get("protected_modules", ()):
             for name in allowed:
-                if f"penstock.{name}" not in contract["allowed_importers"]:
+                if name not in {importer.split(".")[1] for importer in contract["allowed_importers"]}:
                     allowed[name].discard(protected.removeprefix("penstock."))
     assert allowed == read_table()
 
@@ -71,6 +72,7 @@ def test_module_names_in_strings_follow_the_table():
     assert upwards == {
         ("client/jobs/job.py", "compute.debugging.running"),  # `Job.run_here` needs it.
         ("compute/loading/import_watch.py", "executor"),  # This only recognizes the frames of a stack.
+        ("embedded/node_thread.py", "testing"),  # This is the name of a logger.
     }
 
 
@@ -93,7 +95,7 @@ def test_a_program_that_only_sends_messages_loads_only_the_client(desk):  # noqa
                 consumer.receive().ack()
         print(json.dumps({LOADED}))
     """)
-    assert {name.partition(".")[0] for name in json.loads(done.stdout)} == {"client", *BASE}
+    assert {name.partition(".")[0] for name in json.loads(done.stdout)} == {"client", "protocol", "common"}
 
 
 @pytest.mark.slow
@@ -104,10 +106,59 @@ def test_a_worker_of_plain_tasks_loads_only_what_it_uses(desk, options):  # noqa
     desk.pool("--tasks=plain", *options, program=(sys.executable, "-Pc", "from penstock.cli.main import main; main()"))
     for _ in range(2):  # The second job also sees what finishing the first job has loaded.
         loaded = desk.client.submit(desk.queue, {}, task="loaded").result(60)
-    assert {name.partition(".")[0] for name in loaded} == {"compute", "client", "capture", *BASE}
-    # A worker needs these modules to import the code that its pool has read at startup.
-    of_capture = {name for name in loaded if name.startswith("capture.")}
-    assert of_capture == {"capture.code", "capture.code.autoreload", "capture.code.frozen", "capture.code.modules"}
+    assert {name.partition(".")[0] for name in loaded} == {"compute", "client", *BASE}
+    assert [name for name in loaded if name.startswith(SECOND_PART)] == []
+
+
+PLAIN_TASKS = f"""
+import dataclasses, sys, penstock
+
+@dataclasses.dataclass
+class Size:
+    width: int
+
+@penstock.task(queue=QUEUE)
+def first(size: Size) -> Size:
+    return size
+
+@penstock.task(queue=QUEUE)
+def loaded(size: Size):
+    return {LOADED}
+
+@penstock.task(queue=QUEUE, batch=True)
+def loaded_in_batch(jobs):
+    return [{LOADED}] * len(jobs)
+"""
+POOL = f"""
+import atexit, json, pathlib, sys
+from penstock.cli.main import main
+atexit.register(lambda: pathlib.Path("pool.json").write_text(json.dumps({LOADED})))
+main()
+"""
+
+
+@pytest.mark.slow
+def test_the_submitter_the_pool_and_the_worker_of_a_plain_task_load_nothing_of_the_second_part(desk):  # noqa: F811
+    desk.write("plain.py", PLAIN_TASKS)
+    desk.pool("--tasks=plain", program=(sys.executable, "-Pc", POOL))
+    done = desk.python(f"""
+        import json, sys, penstock, plain
+
+        with penstock.connect() as client:
+            parent = plain.first.submit(client, plain.Size(1))
+            worker = plain.loaded.submit(client, parent).result(60)
+            (batch_worker,) = plain.loaded_in_batch.submit_many(client, [{{}}]).results(60)
+        print(json.dumps({{"worker": worker, "batch worker": batch_worker, "submitter": {LOADED}}}))
+    """)
+    desk.pools[0].terminate()
+    desk.pools[0].wait(60)
+
+    loaded = json.loads(done.stdout) | {"pool": json.loads((desk.directory / "pool.json").read_text())}
+    assert "compute.pool.supervisor" in loaded["pool"]
+    of_second_part = {
+        process: [name for name in names if name.startswith(SECOND_PART)] for process, names in loaded.items()
+    }
+    assert of_second_part == {"worker": [], "batch worker": [], "submitter": [], "pool": []}
 
 
 @pytest.mark.parametrize("name", DIRECTORIES)

@@ -9,9 +9,9 @@ from django.conf import settings
 from django.tasks import base
 from django.utils.module_loading import autodiscover_modules
 
-from ...capture.code.modules import attributes_of
 from ...common.errors import InvalidArgument
 from ...compute.tasks.task import Task
+from ...sources.modules import attributes_of
 
 _framework_tasks: dict[str, Any] = {}  # Caches the tasks of Django's framework by their dotted path.
 

@@ -6,7 +6,7 @@ from typing import Any, Final, NamedTuple
 import msgpack
 
 from ...common.errors import InvalidArgument
-from .modules import Source, Sources, version_of
+from ...sources.modules import Source, Sources, version_of
 
 BUNDLE_BYTES_MAX: Final = 256 << 20
 

@@ -7,7 +7,7 @@ from functools import lru_cache
 from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType
 from typing import Any, Final
 
-from .modules import codes_in
+from ...sources.modules import codes_in
 
 LOOK_UPS: Final = frozenset({"eval", "exec", "query", "globals"})  # these functions look up variables named in a string
 ATOMS: Final = frozenset({type(None), bool, int, float, complex, str, bytes})

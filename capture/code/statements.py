@@ -17,8 +17,8 @@ from functools import cache, lru_cache
 from types import BuiltinFunctionType, FunctionType, ModuleType
 from typing import Any, Final, NamedTuple
 
+from ...sources.modules import attributes_of, find_user_modules, resolve_global, script
 from .constants import ATOMS
-from .modules import attributes_of, find_user_modules, resolve_global, script
 
 Key = tuple[str, ...]  # the name of a module, followed by the attributes or items, such as "[0]", that lead to a value
 MISSING: Final[Any] = object()

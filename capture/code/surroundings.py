@@ -16,8 +16,8 @@ from typing import Final
 from ...common import own_main
 from ...common.errors import InvalidArgument, shown
 from ...common.system import system
-from .modules import attributes_of, codes_in
-from .own_files import is_of_study
+from ...sources.modules import attributes_of, codes_in
+from ...sources.own_files import is_of_study
 
 log = logging.getLogger("penstock")
 

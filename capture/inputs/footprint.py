@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable
 from itertools import chain, islice
 from typing import Final
 
-from ..code.own_files import is_of_study
+from ...sources.own_files import is_of_study
 from ..code.variables import MISSING
 from .origins import is_data
 from .record import (

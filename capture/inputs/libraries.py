@@ -11,8 +11,8 @@ from types import ModuleType
 from typing import Final
 
 from ...common.system import system
-from ..code import modules
-from ..code.modules import attributes_of
+from ...sources import modules
+from ...sources.modules import attributes_of
 from ..code.variables import SETUP, SETUP_PATH, digest_of_variable
 from .footprint import Inputs
 from .origins import task_packages

@@ -10,7 +10,7 @@ from functools import lru_cache
 from types import BuiltinFunctionType, CodeType, FrameType, FunctionType, ModuleType
 from typing import Any, Final
 
-from ..code.modules import attributes_of, codes_in, resolve_global
+from ...sources.modules import attributes_of, codes_in, resolve_global
 from ..code.surroundings import imports_of
 from .origins import is_user_namespace
 

@@ -19,7 +19,7 @@ from typing import Any, Final
 from urllib.parse import unquote
 
 from ...common.audit_hook import listen
-from ..code.modules import attributes_of, codes_in
+from ...sources.modules import attributes_of, codes_in
 from ..code.variables import (
     LIBRARY_PATH,
     LIBRARY_PATH_BEFORE,

@@ -7,7 +7,7 @@ from functools import lru_cache
 from types import FrameType
 from typing import Any, Final
 
-from ..code.modules import is_own
+from ...sources.modules import is_own
 
 _PACKAGE: Final = __name__.partition(".")[0]
 # The modules of Penstock that have this global call the user's function, which may itself belong to a library.

@@ -20,7 +20,7 @@ from typing import Final, NamedTuple
 
 import msgpack
 
-from ..code.own_files import is_of_study
+from ...sources.own_files import is_of_study
 from ..code.variables import LIBRARY_PATH, MISSING, digest_of_text
 
 # The kinds of inputs. The name of a LISTED input is a directory, a null character, and a glob pattern.

@@ -21,7 +21,7 @@ from typing import Any, Final
 
 from ...common.system import system
 from ...protocol.reuse import DECLARES_FILES, VERSIONED
-from ..code.modules import own_path
+from ...sources.modules import own_path
 from ..code.variables import MISSING, SETUP, SETUP_FILES
 from .footprint import Footprint, Inputs
 from .libraries import find_compiled_files, find_unwatched_libraries, libraries_of

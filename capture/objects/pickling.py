@@ -33,9 +33,9 @@ from ...common.system.file_system import identify_disk
 from ...common.warnings import warn_once
 from ...protocol.large_values import LARGE_BYTES
 from ...protocol.markers import MISPLACED, BaseHandle, is_task
+from ...sources.modules import attributes_of, codes_in
 from ..code.constants import ATOMS, LOOK_UPS, find_query_variables, global_generator, names_in_strings
 from ..code.hints import find_hinted_globals
-from ..code.modules import attributes_of, codes_in
 from ..code.statements import CACHE, has_identity, home_of
 from ..code.surroundings import imports_of
 from . import definitions, reducers, unpickling

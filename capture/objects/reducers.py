@@ -15,8 +15,8 @@ from typing import Any, Final
 
 import cloudpickle
 
+from ...sources.modules import LAZY, codes_in, resolve_global
 from ..code.hints import read_annotations
-from ..code.modules import LAZY, codes_in, resolve_global
 from . import definitions
 from .bytecode import reduce_code
 from .classes import complete_class

@@ -12,8 +12,8 @@ from pkgutil import resolve_name
 from types import FunctionType
 from typing import Any, Final
 
+from ...sources.modules import attributes_of
 from ..code.constants import global_generator
-from ..code.modules import attributes_of
 from ..code.statements import CACHE
 from ..objects import unpickling
 from ..objects.contents import (

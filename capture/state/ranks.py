@@ -24,7 +24,7 @@ from typing import Any
 
 from ...common.errors import InvalidArgument
 from ...common.warnings import warn_once
-from ..code.modules import collect_reachable, find_user_modules, imports_in, sources_of
+from ...sources.modules import collect_reachable, find_user_modules, imports_in, sources_of
 from ..code.statements import (
     MISSING,
     Key,

@@ -22,8 +22,7 @@ from types import CodeType, FunctionType, ModuleType
 from typing import Any, Final, NamedTuple
 
 from ...common.annotate_functions import is_annotate_function
-from ..code.constants import names_in_strings
-from ..code.modules import (
+from ...sources.modules import (
     attributes_of,
     codes_in,
     collect_reachable,
@@ -32,6 +31,7 @@ from ..code.modules import (
     resolve_global,
     sources_of,
 )
+from ..code.constants import names_in_strings
 from ..code.statements import (
     CACHE,
     MISSING,

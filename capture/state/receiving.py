@@ -23,7 +23,7 @@ from typing import Any, Final, NamedTuple
 
 import msgpack
 
-from ..code.modules import sources_of
+from ...sources.modules import sources_of
 from ..code.statements import MISSING, Key, value_at
 from ..code.variables import OF_SETUP, SETUP_WARNINGS, digest_of_variable
 from ..objects import unpickling

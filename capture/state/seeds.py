@@ -15,8 +15,8 @@ from hashlib import sha256
 from os import fsencode
 from typing import Any, Final
 
+from ...sources.modules import find_user_modules, sources_of
 from ..code.constants import GLOBAL_GENERATORS, global_generator
-from ..code.modules import find_user_modules, sources_of
 from ..code.statements import script_texts
 from ..objects.contents import is_generator, is_own_module
 

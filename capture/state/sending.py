@@ -23,7 +23,7 @@ import msgpack
 
 from ...common.warnings import warn_once
 from ...protocol.large_values import LARGE_BYTES
-from ..code.modules import find_user_modules, imports_in, sources_of
+from ...sources.modules import find_user_modules, imports_in, sources_of
 from ..code.statements import (
     CALLED,
     MISSING,

@@ -15,8 +15,8 @@ from types import BuiltinFunctionType, FunctionType, ModuleType
 from typing import Final
 
 from ...common.warnings import warn
+from ...sources.modules import attributes_of
 from ..code.constants import ATOMS
-from ..code.modules import attributes_of
 from ..code.statements import SETTER, Key, key_of, script_texts, split_dotted_name, top_level, value_at
 from ..objects.contents import is_own_module
 from .libraries import is_covered

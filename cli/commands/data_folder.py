@@ -180,9 +180,9 @@ def look(options: Options, folder: Path, command: tuple[str, ...]) -> int:
       penstock look /backup/today
     """
     from ...broker.storage import data_folder
-    from ...capture.code.own_files import OWN
+    from ...embedded.read_only_broker import shown  # Imported late, so that --help does not load lmdb.
     from ...executor.study import DATA
-    from ...testing.read_only_broker import shown  # Imported late, so that --help does not load lmdb.
+    from ...sources.own_files import OWN
     from ..local.look import follow_study, run_in
 
     if not (is_study := (folder / OWN / DATA).is_dir()):

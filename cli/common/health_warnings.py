@@ -109,8 +109,8 @@ def _compare_code(client: Client, queue: str, offers: Sequence[PoolOffer]) -> It
 
     Two versions count as the same if all modules that both have loaded are identical.
     """
-    from ...client.code.comparing import parse_digests
     from ...client.connection.operations import fetch_pool_code
+    from ...client.jobs.comparing import parse_digests
 
     # Group the pools by code version. Built-in tasks, which have a pool option, are ignored.
     tasks_by_code = dict[str, set[str]]()

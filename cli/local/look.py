@@ -14,9 +14,9 @@ from ...client import connect
 from ...client.jobs.functions import FUNCTIONS_QUEUE
 from ...common.errors import NotFound, PenstockError
 from ...common.suggestions import LOOKED_AT
+from ...embedded.read_only_broker import ServedBackup
 from ...executor.study import user_of
 from ...executor.study_reader import serve_study_read_only
-from ...testing.read_only_broker import ServedBackup
 from ..common import output
 
 POLL_INTERVAL_S: Final = 0.5

@@ -1,4 +1,4 @@
-"""Stores a program's code in the broker, for jobs that bring it along. `capture/code/` reads that code.
+"""Stores a program's code in the broker, for jobs that bring it along. `sources/` reads that code.
 
 Start reading at `program.py`, which keeps one submitter's bundle up to date.
 """

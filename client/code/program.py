@@ -11,9 +11,16 @@ from operator import attrgetter, is_
 from types import CodeType, ModuleType
 from typing import Any, Final, NamedTuple
 
-from ...capture.code import autoreload
 from ...capture.code.bundle import BUNDLE_BYTES_MAX, Bundle, digest_of, only_digests
-from ...capture.code.modules import (
+from ...capture.code.surroundings import definitions_in, imports_of, library_versions, matching_files, read_variables
+from ...common.errors import InvalidArgument, LimitReached, PermissionDenied, TooLarge
+from ...common.system.file_system import identify_disk
+from ...common.units import size_text
+from ...protocol.bundles import Reference
+from ...protocol.headers import BUNDLE, BUNDLED, TARGET, VALUES
+from ...protocol.large_values import read_header_ids
+from ...sources import autoreload
+from ...sources.modules import (
     Source,
     Sources,
     collect_reachable,
@@ -23,13 +30,6 @@ from ...capture.code.modules import (
     sources_of,
     stamp_of,
 )
-from ...capture.code.surroundings import definitions_in, imports_of, library_versions, matching_files, read_variables
-from ...common.errors import InvalidArgument, LimitReached, PermissionDenied, TooLarge
-from ...common.system.file_system import identify_disk
-from ...common.units import size_text
-from ...protocol.bundles import Reference
-from ...protocol.headers import BUNDLE, BUNDLED, TARGET, VALUES
-from ...protocol.large_values import read_header_ids
 from ..connection.base_connection import BaseConnection
 from ..connection.operations import list_pool_offers
 from ..connection.steps import Steps

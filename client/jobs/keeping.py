@@ -76,7 +76,7 @@ def _find_study(connection: BaseConnection, queue: str) -> str | None:
     if not directory or connection.session.endpoint != os.environ.get("PENSTOCK_ENDPOINT"):
         return None
 
-    from ...capture.code.own_files import OWN  # Imported late to keep startup fast.
+    from ...sources.own_files import OWN  # Imported late to keep startup fast.
     from .commands import COMMANDS_QUEUE
     from .functions import FUNCTIONS_QUEUE
 

@@ -11,7 +11,6 @@ from ...protocol.large_values import LARGE_BYTES, Buffer
 from ..large.stubs import split_body
 from ..messages.in_order import PART_MAX, split_bodies
 from ..types.checks import check_iterable, is_frame
-from .functions import function_job
 from .inputs import Handle, Inputs, contains, with_references
 from .spec import CallHeaders, JobSpec
 from .submit import PackedLabels, log
@@ -253,30 +252,12 @@ def pack_task_calls(spec: JobSpec, iterables: Sequence[Iterable[Any]]) -> tuple[
         headers.add(call_headers)
         return values.pack(row)
 
-    bodies, inputs = _pack_calls(calls, pack_call)
+    bodies, inputs = pack_calls(calls, pack_call)
     spec = spec.with_call_headers(headers)
     return (spec.with_inputs(inputs) if inputs else spec), bodies
 
 
-def pack_function_calls(
-    function: Any, iterables: Sequence[Iterable[Any]], pickled: bool, options: Mapping[str, Any]
-) -> tuple[list[bytes], list[Inputs | None]]:
-    """Pack the calls of `Client.map` for a plain function.
-
-    Return the body of each job, and its inputs (the other jobs whose results it takes). The list of inputs is empty if
-    no job has any.
-    """
-    # Unless the caller has asked for retries, an exception is the call's final outcome.
-    is_final = "max_failures" not in options
-
-    def pack_call(number: int, args: Sequence[Any], has_inputs: bool) -> bytes:
-        _, call = function_job(function, args, {}, pickled, is_final)
-        return values.pack(call)
-
-    return _pack_calls(zip(*iterables, strict=False), pack_call)
-
-
-def _pack_calls(
+def pack_calls(
     calls: Iterable[Sequence[Any]], pack_call: Callable[[int, Sequence[Any], bool], bytes]
 ) -> tuple[list[bytes], list[Inputs | None]]:
     """Pack each call before reading the next call, since a generator may refill the same objects.

@@ -4,7 +4,6 @@ Such a job has a fingerprint of the call as its deduplication id, so the broker 
 
 | module | what it does |
 |---|---|
-| `options` | checks the options `reuse` and `version` |
 | `stored` | looks up the jobs with given fingerprints, and submits the missing jobs |
 | `last_run` | finds out what has changed since the last run of a function |
 | `reports` | tells the user how many calls were reused, and why the others were not |

@@ -25,13 +25,13 @@ from ...protocol.reuse import INPUTS, LOOKUPS_MAX, OTHER_CODE, Stored
 from ..connection.base_connection import BaseConnection
 from ..connection.steps import AllOf, Steps
 from ..jobs.other_code import accept_reused
+from ..jobs.reuse_options import ANY_AGE_MS
 from ..jobs.spec import JobSpec, Reuse
 from ..jobs.submit import JOIN, Batch
 from ..messages.in_order import args_of
 from ..messages.producer import BaseProducer
 from ..session.request import Request
 from .last_run import compare_with_last_run
-from .options import ANY_AGE_MS
 from .reports import CHANGED, FORCED, ONE_RANK, UNFIT
 
 log = logging.getLogger("penstock")

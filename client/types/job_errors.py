@@ -11,7 +11,7 @@ import builtins
 import re
 import socket
 import traceback
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any
 
 from ...common.errors import CommandFailed, InvalidArgument, JobFailed, TooLarge
@@ -137,18 +137,16 @@ def pickle_of(error: BaseException) -> bytes | None:
     return getattr(error, _PICKLE, None)
 
 
-def rebuild_exception(data: bytes | None, pickled: bool = False) -> Exception | None:
+def rebuild_exception(data: bytes | None, unpickle: Callable[[bytes], Any] | None = None) -> Exception | None:
     """Rebuild the built-in exception that a job raised. Return None for other exceptions or an unknown error.
 
-    `data` is the packed error. With `pickled`, rebuild any exception that came with a pickle, which can run arbitrary
+    `data` is the packed error. With `unpickle`, rebuild any exception that came with a pickle, which can run arbitrary
     code. If unpickling fails, the exception that it raises is returned.
     """
     error = values.unpack(data) if data else None
-    if pickled and isinstance(error, Mapping) and isinstance(error.get("pickle"), bytes):
-        from ...capture.objects import bytecode  # Only executors need this package.
-
+    if unpickle and isinstance(error, Mapping) and isinstance(error.get("pickle"), bytes):
         try:
-            unpickled = bytecode.loads(error["pickle"])
+            unpickled = unpickle(error["pickle"])
         except Exception as exception:  # unpickling can raise anything
             return exception
         return unpickled if isinstance(unpickled, Exception) else None

@@ -1,5 +1,9 @@
-"""The worker's side of an executor's calls and of `penstock job run`.
+"""Turns jobs into calls, and their values into results.
 
-These are built-in tasks, which a pool offers with `--allow` or `--allow-commands`. Start reading at `functions.py` for
-calls, and at `commands.py` for commands. `programs.py` loads the code and the state of the submitting program.
+`task_loader.py` loads the jobs of a task, and `results.py` packs what it returns. A pool with `--allow` or
+`--allow-commands` also has built-in tasks: `functions.py` and `call_loaders.py` for an executor's calls, and
+`commands.py` for `penstock job run`. A job that brings its program along needs `compute/programs/`, which
+`shipped_programs.py` imports.
+
+Start reading at `task_loader.py`.
 """

@@ -4,7 +4,7 @@ The parameters of the functions `load_...` are the fields of a job's body. A poo
 newer program cannot have an option ignored.
 
 A *block* is a job that contains several calls. If a call is *final*, its exception rules out a retry. A *bundle* is a
-copy of the submitting program's code, and `programs.entered` is set once this process has loaded one.
+copy of the submitting program's code.
 """
 
 import pickle
@@ -12,7 +12,7 @@ import sys
 from collections.abc import Callable, Mapping, Sequence
 from functools import lru_cache, partial
 from types import FunctionType, ModuleType
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from ...client.jobs.functions import make_python_mismatch_error, read_appendix
 from ...common.errors import InvalidArgument, PenstockError
@@ -22,15 +22,19 @@ from ...protocol.large_values import is_stub
 from ...protocol.pythons import PYTHON
 from ..tasks.current_job import Running, running_call
 from ..tasks.job_metadata import Headers
+from ..tasks.result_error import InitializerFailed
 from ..tasks.retry_later import mark_refusal
 from ..tasks.signature import Signature
 from ..tasks.task import Task
 from .blocks import NUMBERS, Call, run_block
 from .loaded_call import FinalError, LoadedCall
 from .lost_members import read_with_members
-from .programs import InitializerFailed, programs
 from .results import encoder_of_calls
+from .shipped_programs import shipped_programs
 from .task_loader import TaskLoader, arguments_of
+
+if TYPE_CHECKING:
+    from ..programs.support import ProgramSupport
 
 CALLS_USER_CODE = True  # `capture/inputs/origins.py` counts what the called code reads as an input.
 
@@ -128,10 +132,11 @@ def make_named_loader(find: Callable[[str], Callable[..., Any]]) -> Callable[...
         shared by all calls, as with `functools.partial`.
         """
         module = function.partition(":")[0]
-        programs.start_comparing(module)
+        support = shipped_programs.load_support()
+        support.compare_code(module)
         # `package` names the package whose version may differ between pools. It is "" for a bundle, which brings its
         # code along.
-        package = module.partition(".")[0] if programs.entered is None else ""
+        package = module.partition(".")[0] if support.bundle is None else ""
         try:
             callee = find(function)
         except InvalidArgument as error:
@@ -144,10 +149,8 @@ def make_named_loader(find: Callable[[str], Callable[..., Any]]) -> Callable[...
         kwargs = kwargs or {}
         # A result that may be reused must come from the same code as the submitter has.
         if running is not None and REUSE in running.headers:
-            from .reuse_check import mark_other_code  # imported here because few pools need it
-
-            mark_other_code(callee)
-        programs.compare_state()
+            support.mark_other_code(callee)
+        support.compare_state()
 
         if not block:
             args, kwargs = _with_parents(args, kwargs, may_unpickle=False)
@@ -173,9 +176,8 @@ def load_pickled(call: bytes, final: bool = False, pickled_results: bool = False
     if appendix.get("call"):  # Executors up to 0.10.0 appended the body of CALL while they knew no pool.
         return load_bundled(**appendix["call"], final=final, pickled_results=pickled_results)
 
-    from ...capture.objects import bytecode  # The workers of tasks do not need this package.
-
-    return _unpickle(partial(bytecode.loads, call), final, pickled_results)
+    support = shipped_programs.load_support()
+    return _unpickle(support, partial(support.unpickle, call), final, pickled_results)
 
 
 def load_bundled(
@@ -183,28 +185,31 @@ def load_bundled(
     state: bool = False, block: bool = False,
 ) -> LoadedCall:  # fmt: skip
     """Load a pickled call. `state` has no effect, but jobs from programs up to 0.10.0 have this field."""
-    load = partial(_unpickle_block, pickled_results) if block else programs.load
-    return _unpickle(partial(load, function, arguments, namespace), final, pickled_results)
+    support = shipped_programs.load_support()
+    load = partial(_unpickle_block, support.load_call, pickled_results) if block else support.load_call
+    return _unpickle(support, partial(load, function, arguments, namespace), final, pickled_results)
 
 
-def _unpickle(load: Callable[[], tuple[Any, Any, Any]], final: bool, pickled_results: bool) -> LoadedCall:
+def _unpickle(
+    support: ProgramSupport, load: Callable[[], tuple[Any, Any, Any]], final: bool, pickled_results: bool
+) -> LoadedCall:
     """Build a call from the (function, args, kwargs) that `load` unpickles, with the results of parents filled in.
 
     Raises FinalError for a failure that a retry cannot fix. Warns if the pool's code or state differs from the
     program's.
     """
-    programs.start_comparing()
+    support.compare_code()
     try:
         function, args, kwargs = load()
         args, kwargs = _with_parents(args, kwargs)
     except InitializerFailed as error:
         raise FinalError from error
     except Exception as error:
-        if final and programs.entered is not None and not isinstance(error, PenstockError):
+        if final and support.bundle is not None and not isinstance(error, PenstockError):
             raise FinalError from error  # a retry is pointless: every pool would load the same code
         raise
 
-    programs.compare_state()
+    support.compare_state()
     call = LoadedCall(function, args, kwargs, encoder_of_calls(pickled_results), finals=(final,))
     # The header AS_TASK marks a function that belongs to a task. Its value says whether that is a batch task.
     if (running := running_call()) is not None and AS_TASK in running.headers:
@@ -217,20 +222,22 @@ def _unpickle(load: Callable[[], tuple[Any, Any, Any]], final: bool, pickled_res
     return call
 
 
-def _unpickle_block(pickled_results: bool, function: Any, arguments: Any, namespace: str) -> tuple[Any, Any, Any]:
+def _unpickle_block(
+    load_call: Callable[..., tuple[Any, Any, Any]], pickled_results: bool, function: Any, arguments: Any, namespace: str
+) -> tuple[Any, Any, Any]:
     """Load a block of pickled calls, and return the (function, args, kwargs) of the call that runs the block."""
     # The block was pickled as a call of the function whose only argument is the list of items.
-    unpickled_function, (items,), _ = programs.load(function, arguments, namespace)
+    unpickled_function, (items,), _ = load_call(function, arguments, namespace)
     # The calls can share one unpickled function if they cannot change it. Otherwise each call unpickles its own.
     shared_function = unpickled_function if _is_unchanging(unpickled_function) else None
 
     def load(item: Any) -> Call:
         # An item is a pickle of (args, kwargs), a plain tuple of args, or already in the form [pickle, buffers, parts]
-        # that `programs.load` takes.
+        # that `load_call` takes.
         if shared_function is not None and type(item) is bytes:
             return shared_function, *pickle.loads(item)
         data = pickle.dumps((item, {})) if type(item) is tuple else item
-        return programs.load(function, [data, [], []] if type(data) is bytes else data, namespace)
+        return load_call(function, [data, [], []] if type(data) is bytes else data, namespace)
 
     return run_block, (items, shared_function, load, encoder_of_calls(pickled_results)), {}
 

@@ -6,7 +6,6 @@ from functools import partial
 from itertools import accumulate, groupby
 from typing import TYPE_CHECKING, Any, Final
 
-from ...capture.objects import bytecode
 from ...client.connection.queue_ref import QueueRef
 from ...client.connection.steps import AllOf, Deadline, Steps
 from ...client.jobs.array_reading import ArrayReading
@@ -26,6 +25,7 @@ from ...protocol.values import ParentValue, is_marked, unpack_marked
 from ..tasks.current_job import running_call
 from ..tasks.job_metadata import Headers
 from ..tasks.saved_values import JobOrigin
+from .shipped_programs import shipped_programs
 
 if TYPE_CHECKING:
     from ..tasks.signature import Signature
@@ -94,14 +94,14 @@ class ParentValues:
         A large result is only a stub that refers to a stored value, which is then read.
         """
         if outcome.data is None or not is_stub(outcome.data):
-            return bytecode.loads(outcome.value)
+            return shipped_programs.load_support().unpickle(outcome.value)
         files = files_of(self._origin.client._connection)
 
         def run(steps: Any) -> Any:
             return self._origin.read(lambda client: client._run(steps()))
 
         with open_pickle(run, files, outcome.queue, outcome.offset, outcome.data, is_old=True) as file:
-            return bytecode.Unpickler(file).load()
+            return shipped_programs.load_support().unpickle(file)
 
 
 def _fetch_outcomes(queue: QueueRef, offsets: list[int], client: Any) -> list[JobOutcome]:

@@ -18,6 +18,7 @@ from ..tasks.job_metadata import JobMetadata
 from ..tasks.result_error import DID_RUN, PICKLE_HINT, ResultError, unsendable
 from ..tasks.saved_values import JobOrigin
 from ..tasks.task import Task
+from .shipped_programs import shipped_programs
 
 
 class Encoder:
@@ -118,11 +119,7 @@ class PicklingEncoder(Encoder):
 
     def pack(self, result: Any, record: bytes = b"", is_plain: bool = False) -> bytes | InPieces:
         pieces = _pickle_result(result)
-        trailer = b""
-        if record:
-            from ...capture.inputs.record import with_trailer  # Only a process that records has imported this module.
-
-            trailer = with_trailer(b"", record)
+        trailer = shipped_programs.load_support().make_trailer(record) if record else b""
         return super().pack(pieces[0] + trailer if len(pieces) == 1 else InPieces.of_bytes(pieces, trailer))
 
     def pack_all(self, results: Sequence[Any], is_plain: bool) -> None:
@@ -179,9 +176,7 @@ def inline_or_store(data: bytes | InPieces, origin: JobOrigin, job: JobMetadata)
 
 @cache
 def _load_result_pickler() -> Callable[[object], list[Any]]:
-    from ...capture.objects.pickling import dump_result  # cloudpickle is a slow import
-
-    return dump_result
+    return shipped_programs.load_support().load_result_pickler()
 
 
 def _pickle_result(result: Any) -> list[Any]:

@@ -18,15 +18,15 @@ from tempfile import TemporaryDirectory
 from types import FunctionType
 from typing import Any
 
-from ...capture.code import modules
 from ...capture.code.bundle import Bundle
-from ...capture.code.frozen import show_in_tracebacks
-from ...capture.code.modules import Source
 from ...common.errors import InvalidArgument
-from ..calls.bundles import enter
-from ..calls.programs import Entered, programs
+from ...sources import modules
+from ...sources.frozen import show_in_tracebacks
+from ...sources.modules import Source
 from ..loading.pool_code import PoolCode
 from ..loading.task_module import add_cwd_to_path, choose_tasks, default_task, load_tasks
+from ..programs.bundles import enter
+from ..programs.programs import Entered, programs
 from ..tasks import hooks
 from ..tasks.known import find_task, full_name, remembering_tasks
 from ..tasks.task import Task, refusing_jobs

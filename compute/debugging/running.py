@@ -33,7 +33,6 @@ from ...protocol.headers import (
 from ...protocol.incarnations import INCARNATIONS
 from ...protocol.log_lines import STDERR
 from ...protocol.pythons import PYTHON, python_of_task
-from ..calls.bundles import fetch_bundle, import_bundled_task
 from ..calls.call_loaders import BuiltInTask, loader_of
 from ..calls.commands import command_tasks
 from ..calls.functions import function_tasks
@@ -41,6 +40,7 @@ from ..calls.loaded_call import FinalError, LoadedCall
 from ..calls.task_loader import arguments_of, load_arguments
 from ..loading.task_module import add_cwd_to_path
 from ..process.lone_mpi import lone_mpi
+from ..programs.bundles import fetch_bundle, import_bundled_task
 from ..rank.call_scope import CallScope, Ranks
 from ..rank.calling import Calling
 from ..tasks.current_job import Running

@@ -7,9 +7,9 @@ from typing import Final, NamedTuple
 
 import msgpack
 
-from ...capture.code import modules
-from ...capture.code.frozen import FrozenModules, root_of
-from ...capture.code.modules import Source, Sources
+from ...sources import modules
+from ...sources.frozen import FrozenModules, root_of
+from ...sources.modules import Source, Sources
 from .task_module import imported_with, module_names
 
 # This environment variable names a file or file descriptor from which a pool reads its code instead of from disk.

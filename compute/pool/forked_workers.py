@@ -24,8 +24,8 @@ _UNBUFFERED = 2  # This is _IONBF of the C library.
 _WORKER = "..rank.worker_process"
 # These are the modules that the first call of an executor would import.
 _CALL_MODULES = (
-    "..tasks.large_results", "..calls.call_record", "..calls.program_state", "...capture.code.bundle",
-    "...capture.objects.pickling", "...client.client", "...client.connection.connection",
+    "..tasks.large_results", "..programs.support", "..programs.call_record", "..programs.program_state",
+    "...capture.code.bundle", "...capture.objects.pickling", "...client.client", "...client.connection.connection",
 )  # fmt: skip
 
 

@@ -6,8 +6,8 @@ import time
 from pathlib import Path
 from typing import Final
 
-from ...capture.code.modules import stamp_of
 from ...protocol import version
+from ...sources.modules import stamp_of
 
 POLL_S: Final = 0.05
 INSTALL_S: Final = 60.0  # How long a pool waits for pip to finish.

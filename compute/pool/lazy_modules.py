@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterator, Sequence
 from contextlib import suppress
 from importlib.util import resolve_name
 
-from ...capture.code.modules import Source, Sources
+from ...sources.modules import Source, Sources
 
 
 def find_syntax_error(source: Source) -> SyntaxError | None:

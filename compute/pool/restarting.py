@@ -22,10 +22,10 @@ from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, NoReturn
 
-from ...capture.code.modules import Source
 from ...common import own_main
 from ...common.system import system
 from ...common.working_directory import HANDOVER_VARIABLE, WorkingDirectory
+from ...sources.modules import Source
 from ..loading.pool_code import VARIABLE as CODE_VARIABLE
 from ..loading.task_module import skipped
 from .installation import INSTALL_S

@@ -4,7 +4,7 @@ import os
 from contextlib import suppress
 from pathlib import Path
 
-from ...capture.code.modules import Source, Sources, files_of, is_own, stamp_of
+from ...sources.modules import Source, Sources, files_of, is_own, stamp_of
 from ..loading.pool_code import PoolCode
 
 

@@ -16,7 +16,7 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Any
 
-from ...capture.code.modules import is_own
+from ...sources.modules import is_own
 from .printing import flush_output
 from .unflushed import OpenFiles
 

@@ -5,8 +5,8 @@ import sys
 from collections.abc import Sequence
 from typing import Any, Final
 
-from ...capture.code.modules import stamp_of
 from ...common.audit_hook import listen
+from ...sources.modules import stamp_of
 
 # The most files to track. Later files matter less, because modules usually read their settings on import.
 FILES_MAX: Final = 10_000

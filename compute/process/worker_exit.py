@@ -15,8 +15,8 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
-from ...capture.code.modules import is_own
 from ...common.system import system
+from ...sources.modules import is_own
 from .process_table import kill_family
 
 UNFINISHED: Final = "a worker process did not finish its hooks and exit handlers"

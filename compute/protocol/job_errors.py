@@ -25,7 +25,7 @@ LOG_FILE = "PENSTOCK_NODE_LOG"  # This variable names the file that has the outp
 Stacks = Mapping[int, str]  # Python stack traces by rank. See process/stacks.py.
 
 # The directories of Penstock's code that calls tasks.
-_CALLERS = {Path(__file__).parents[1] / directory for directory in ("rank", "tasks", "calls", "loading", "debugging")}
+_CALLERS = {Path(__file__).parents[1] / name for name in ("rank", "tasks", "calls", "programs", "loading", "debugging")}
 # asyncio is included because its event loop calls coroutines.
 _OWN_CODE = _CALLERS | {Path(os.__file__).with_name("asyncio")}
 

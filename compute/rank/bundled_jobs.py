@@ -5,20 +5,16 @@ bundle by its digest. The header TARGET names a task in the bundle, as "module:n
 """
 
 from collections.abc import Callable
-from pathlib import Path
 from typing import Any
 
-from ...capture.code.frozen import FrozenModules
-from ...common.errors import InvalidArgument, PermissionDenied
+from ...common.errors import InvalidArgument
 from ...protocol.bundles import Reference
 from ...protocol.headers import BUNDLED, TARGET, without_suffix
 from ...protocol.log_lines import NOTE
-from ..calls.bundles import enter, fetch_bundle, import_bundled_task
+from ...sources.frozen import FrozenModules
 from ..calls.functions import bundle_to_enter
-from ..calls.lost_files import LostFiles
-from ..calls.programs import Entered, programs
+from ..calls.shipped_programs import shipped_programs
 from ..process.process_state import ProcessState
-from ..process.read_files import ReadFiles
 from ..protocol.pool_settings import PoolSettings
 from ..tasks.current_job import Running
 from ..tasks.forks import OnlyParent
@@ -35,22 +31,9 @@ class BundledJobs:
         self._settings = settings
         self._pool_finder = pool_finder
         self._digest = ""  # The digest of the loaded bundle, or "" before it is loaded.
-        self._programs: set[str] = set()  # The submitting programs whose jobs this process has seen.
-        # Tracks the files that jobs read. It stays None if the bundle belongs to a single submitting program.
-        self._read_files: ReadFiles | None = None
+        self.is_local = False  # Whether the loaded bundle is that of a local executor.
         # The prepared tasks, by the name of the job's task and its target.
         self._targets: dict[Any, Task[..., Any]] = {}
-
-    def is_stale_for(self, reference: Reference) -> bool:
-        """Return whether this process must be replaced before it runs the job that `reference` belongs to.
-
-        That is so if the job comes from a submitting program that this process has not seen, and a file that earlier
-        jobs have read has changed since.
-        """
-        if reference.program in self._programs:
-            return False
-        self._programs.add(reference.program)
-        return self._read_files is not None and self._read_files.have_changed()
 
     def get_prepared(self, task: Task[..., Any], reference: Reference, target: Any) -> Task[..., Any] | None:
         """Return the task that runs these jobs, or None if `prepare` has to be called first."""
@@ -67,7 +50,7 @@ class BundledJobs:
         # Keep what the imports have changed, such as the working directory, instead of resetting it after the job.
         state.save()
         # All jobs of a local executor belong to one program, so their environment is not reset between them.
-        state.is_private = programs.entered is not None and programs.entered.bundle.is_local
+        state.is_private = self.is_local
         self._targets[task.name, str(target)] = prepared
         return prepared
 
@@ -101,43 +84,20 @@ class BundledJobs:
         assert self._digest == reference.digest, (self._digest, reference)
         if without_suffix(task.name) != BUNDLED:
             return task
-        target = str(running.headers.get(TARGET))
-        # Compare the submitter's code and library versions with the pool's, including what the import loads.
-        programs.start_comparing()
-        try:
-            return import_bundled_task(target)
-        finally:
-            programs.compare_libraries()
-
-    def _claim_tree(self, unpacked: Path) -> Path:
-        """Return the directory in which this process finds the unpacked files, and watch what calls write there."""
-        programs.lost_files = LostFiles(unpacked, is_shared=self._settings.is_for_bundle)
-        return programs.lost_files.tree
+        return shipped_programs.load_support().import_task(str(running.headers.get(TARGET)))
 
     def _enter(self, reference: Reference, running: Running, keep_state: Callable[[], None]) -> None:
-        """Fetch a bundle, and make this process import its modules. Then call `keep_state`, as `prepare` describes.
-
-        If the bundle cannot be read, this process stays as it is, and the next job tries its own copy.
-        """
-        try:
-            bundle = fetch_bundle(running.origin, reference, running.first_metadata)
-        except PermissionDenied as error:
-            raise InvalidArgument(
-                f"the pool cannot read the bundle of this job: {error}",
-                f"give the pool the right pull:{reference.queue}, or submit the job again to the pool's queue",
-            ) from error
-
-        cache = self._settings.cache_of(reference.digest)
-        tree = enter(bundle, cache, self._pool_finder, self._claim_tree)
-        programs.protect_output_files(bundle)
-        # Watch for changes to the files that jobs read.
-        self._read_files = None if bundle.only_for else ReadFiles([self._settings.folder])
-        programs.entered = Entered(reference.digest, bundle, cache, keep_state, tree)
+        """Make this process import the modules of a job's bundle. Then call `keep_state`, as `prepare` describes."""
+        settings = self._settings
+        cache = settings.cache_of(reference.digest)
+        support = shipped_programs.load_support()
+        bundle = support.enter_bundle(reference, running, cache, settings.is_for_bundle, self._pool_finder, keep_state)
         self._digest = reference.digest
+        self.is_local = bundle.is_local
 
-        if self._settings.module and not bundle.is_isolated:
+        if settings.module and not bundle.is_isolated:
             try:  # Import the pool's tasks, because jobs may rely on what they set up, such as Django.
-                self._settings.load_tasks()
+                settings.load_tasks()
             except InvalidArgument as error:
                 running.log([f"{NOTE}the pool's tasks do not work with the modules of this program: {error.message}"])
         keep_state()

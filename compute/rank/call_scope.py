@@ -16,12 +16,9 @@ from ...common.errors import Interrupted
 from ...protocol.headers import FROM, FUNCTION, RECORDED, STUDY
 from ...protocol.large_values import InPieces
 from ..calls.call_loaders import Loader
-from ..calls.communicators import warn_of_communicators
-from ..calls.copied_generators import Watched, copied_generators
 from ..calls.loaded_call import FinalError, LoadedCall
-from ..calls.programs import programs
-from ..calls.recorded_calls import start_recorded_call
 from ..calls.results import inline_or_store
+from ..calls.shipped_programs import shipped_programs
 from ..protocol.frames import Fault
 from ..protocol.job_errors import as_shared, trace_of_user
 from ..tasks.current_job import Running, mark_returned, running_call
@@ -32,7 +29,7 @@ from ..tasks.result_error import check_batch
 from ..tasks.retry_later import mark_refusal
 
 if TYPE_CHECKING:
-    from ..calls.call_record import RecordedCall
+    from ..programs.call_watch import CallWatch
 
 
 class Ranks(NamedTuple):
@@ -68,16 +65,23 @@ class CallScope:
         self._has_begun = False
         self._record = b""  # The packed record, once the call has returned.
         self._is_sent = True  # A rank without jobs sends no result, and only one rank of a collective job does.
-        self._recorder: RecordedCall | None = None  # None unless the call's inputs are recorded.
+        self._watch: CallWatch | None = None  # None unless the process serves a program or records inputs.
         self._guard: AbstractContextManager[None] | None = None  # The entered context from `Ranks.guard`.
-        self._watched: Watched | None = None  # The random number generators that the call may draw from.
-        # Returns the packages from which the call has drawn random numbers without a seed.
-        self._list_unseeded_draws: Callable[[], list[tuple[str, int]]] | None = None
 
     def __enter__(self) -> None:
         self._generation = generation()  # This number differs in a child process that the call forks.
-        if self._loader.is_pickled:  # What the initializer of an executor reads is an input of all its calls.
-            self._recorder = start_recorded_call(self.first)
+        if self._loader.is_of_program:  # Loading such a call runs the program's code.
+            self._watch = self._start_watching()
+
+    def _start_watching(self) -> CallWatch:
+        loader = self._loader
+        support = shipped_programs.load_support()
+        return support.watch_call(self._running, self.first, loader.is_of_program, loader.is_pickled)
+
+    def _asks_for_record(self, call: LoadedCall) -> bool:
+        if not call.is_batch:
+            return RECORDED in self._running.headers
+        return any(RECORDED in headers for headers in list_headers(self.first.metadata) if headers)
 
     def begin(self, call: LoadedCall) -> Sequence[Any]:
         """Start recording and watching a call that has been loaded, and return its positional arguments.
@@ -87,24 +91,11 @@ class CallScope:
         """
         running = self._running
         ranks = self._ranks
-        # RECORDED marks a job that asks for a record. `start_recorded_call` returns None if there is nothing to record.
-        if call.is_batch or RECORDED in running.headers:
-            self._recorder = self._recorder or start_recorded_call(self.first)
-            if self._recorder is not None:
-                self._recorder.begin(call.function, call.inputs, call.package)
+        if self._watch is None and (shipped_programs.support is not None or self._asks_for_record(call)):
+            self._watch = self._start_watching()
+        if self._watch is not None:
+            self._watch.begin(call, ranks and ranks.comm)
 
-        # Prepare the warnings about random numbers, and warn about arguments that hold an MPI communicator.
-        if self._loader.is_pickled:
-            self._list_unseeded_draws = programs.watch_draws(running, call.function)
-            if ranks is None:
-                self._watched = copied_generators.watch(call.function, programs.latest)
-            else:
-                warn_of_communicators(running, ranks.comm, call.function, call.inputs)
-
-        if programs.output_guard is not None and (refusal := programs.output_guard.find_refusal()):
-            raise refusal
-        if programs.lost_files is not None:
-            programs.lost_files.begin(running)
         self._call = call
         self._has_begun = True
         if ranks is None:
@@ -135,10 +126,8 @@ class CallScope:
             # Turn the function's exception, or a value that is not allowed, into the failure of the call's first job
             # (index 0).
             try:
-                if programs.output_guard is not None:
-                    error = _add_lost_files(error, programs.output_guard.find_refusal())
-                if programs.lost_files is not None:
-                    error = _add_lost_files(error, programs.lost_files.end(self._running))
+                if self._watch is not None:
+                    error = self._watch.check_files(error)
                 if error is not None or self._guard is not None:
                     self._leave_function(call, error)
                 self._check_value(call)
@@ -149,16 +138,12 @@ class CallScope:
                     self._running.check_subprocesses()  # A subprocess that a signal has killed is no error of the call.
                 raise self._make_failure(call, raised, 0, self.first)  # noqa: B904
 
-            if self._list_unseeded_draws is not None or self._recorder is not None:
-                self._finish_record(call)
+            if self._watch is not None:
+                self._record = self._watch.finish(call, self._ranks.share if self._ranks else None)
             return True
         finally:
-            # Whatever the outcome, warn if this worker differs from the submitting program.
-            if self._recorder is not None:
-                self._recorder.close()
-            if self._loader.is_of_program:
-                programs.compare_state()  # The call may have imported more modules.
-                programs.compare_libraries()
+            if self._watch is not None:
+                self._watch.close()
 
     def _leave_function(self, call: LoadedCall, error: BaseException | None) -> None:
         """End the guard of an MPI call, and raise the function's exception if there is one."""
@@ -181,7 +166,7 @@ class CallScope:
             (self.value,) = check_batch(call.name, self.value, 1)
             if isinstance(self.value, BaseException):
                 raise self.value
-        elif call.is_batch and self._recorder is not None and inspect.isgenerator(self.value):
+        elif call.is_batch and self._watch is not None and self._watch.is_recorded and inspect.isgenerator(self.value):
             self.value = [*self.value]  # What the generator reads has to be recorded.
 
         if STUDY not in running.headers:
@@ -216,23 +201,6 @@ class CallScope:
         failure = FinalError()
         failure.__cause__ = failure.__context__ = error
         return failure
-
-    def _finish_record(self, call: LoadedCall) -> None:
-        """Warn about the call's use of random numbers.
-
-        If its inputs are recorded, store the packed record in `_record`.
-        """
-        running = self._running
-        recorder = self._recorder
-        if self._watched and running.origin.pool_directory:
-            copied_generators.warn(running, self._watched, programs.latest)
-        draws = self._list_unseeded_draws() if self._list_unseeded_draws else []
-        if recorder is not None:
-            recorder.record_draws(draws)
-            if self._ranks is not None:
-                # On MPI ranks, the ranks first exchange their records.
-                recorder.share(self._ranks.share, call.is_batch)
-            self._record = recorder.finish()
 
     def pack_result(self) -> bytes | Callable[[], bytes]:
         """Return the packed result, or else a function that first makes the necessary requests to the broker.
@@ -300,18 +268,8 @@ class CallScope:
         return outcomes
 
     def _store_record(self) -> None:
-        if self._recorder and self._record and self._is_sent and not self._call.encoder.is_pickled:
-            self._recorder.store(self._record)
-
-
-def _add_lost_files(error: BaseException | None, loss: Exception | None) -> BaseException | None:
-    """Return the exception of a call that may have lost files. A call that has failed keeps its own exception."""
-    if loss is None:
-        return error
-    if error is None or (isinstance(error, SystemExit) and error.code in (0, None)):  # An MPI rank may end like this.
-        return loss
-    error.add_note(str(loss))
-    return error
+        if self._watch and self._record and self._is_sent and not self._call.encoder.is_pickled:
+            self._watch.store_record(self._record)
 
 
 def _has_refused_arguments(function: Callable[..., Any], error: BaseException) -> bool:

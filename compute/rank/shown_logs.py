@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from ...common.stderr_log import enable_penstock_loggers, line_formatter
 from ...protocol.headers import BUNDLED, TASK, pool_option, without_suffix
-from ..calls.programs import programs
+from ..calls.shipped_programs import shipped_programs
 from ..tasks.current_job import JobLogHandler, printing_call
 
 
@@ -29,7 +29,8 @@ class _Handler(logging.StreamHandler[Any]):
 
     def filter(self, record: logging.LogRecord) -> bool:
         if _is_of_call() and not self.has_chosen_level:
-            program_level = 0 if programs.entered is None else programs.entered.bundle.log_level
+            bundle = shipped_programs.support and shipped_programs.support.bundle
+            program_level = bundle.log_level if bundle else 0
             if record.levelno < min(program_level or logging.WARNING, logging.WARNING):
                 return False
         return not any(_is_regular_log(handler) for handler in _handlers_of(record) if handler is not self)

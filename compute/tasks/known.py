@@ -20,8 +20,7 @@ from types import CodeType
 from typing import Any, NamedTuple
 from weakref import ref
 
-from ...client.code import comparing
-from ...client.jobs import other_code
+from ...client.jobs import comparing, other_code
 from ...client.jobs.spec import decoders
 
 type AnyTask = Any  # A `Task`, whose module imports this module.

@@ -12,7 +12,7 @@ from .rule_texts import RuleText
 from .signature import Signature
 
 if TYPE_CHECKING:
-    from ...capture.code.modules import Source
+    from ...sources.modules import Source
     from .task import Task
 
 log = logging.getLogger("penstock")

@@ -65,3 +65,7 @@ def check_batch(task: str, results: object, count: int) -> Sequence[Any]:
         f"{DID_RUN}, but batch task {task!r} returned {description} for {count} jobs: "
         f"return a list or a NumPy array with one row for each job{example}"
     )
+
+
+class InitializerFailed(Exception):
+    """The initializer of an executor has raised an exception."""

@@ -3,7 +3,7 @@
 import json
 from pathlib import Path
 
-from ...capture.code.modules import stamp_of
+from ...sources.modules import stamp_of
 
 
 def has_changed_file(listing: str) -> bool:

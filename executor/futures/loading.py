@@ -9,7 +9,7 @@ from copy import copy
 from functools import partial
 from typing import Any, BinaryIO
 
-from ...capture.objects import namesakes
+from ...capture.objects import bytecode, namesakes
 from ...client.connection.connection import Connection
 from ...client.connection.steps import Steps
 from ...client.jobs.first_errors import FirstError
@@ -77,7 +77,7 @@ def _rebuild_exception(
 
     Otherwise return a `BrokenProcessPool` for a failed initializer or a crash, and `error` itself in all other cases.
     """
-    raised: Exception | None = _unpickle(classes, rebuild_exception, outcome.data, pickled)
+    raised: Exception | None = _unpickle(classes, rebuild_exception, outcome.data, bytecode.loads if pickled else None)
     if raised is not None:
         raised.__cause__ = error
         return raised

@@ -12,13 +12,13 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from ...capture.code.own_files import LOCK, OWN
 from ...client.client import Client
 from ...client.factory import connect
 from ...client.jobs.commands import COMMANDS_QUEUE
 from ...client.jobs.functions import FUNCTIONS_QUEUE
 from ...common.errors import InvalidArgument, NotFound, SessionExpired, Timeout
 from ...protocol.job_status import JobStatus
+from ...sources.own_files import LOCK, OWN
 from ..client_access import connection_of, offsets_of
 from ..reuse.run_record import RecordedCall, flush_open_records
 from ..study import DATA, user_of

@@ -27,7 +27,6 @@ from itertools import count
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from ...capture.code.modules import script
 from ...client.code import rows
 from ...client.connection.connection import Connection
 from ...client.connection.forks import after_fork_in_child
@@ -40,6 +39,7 @@ from ...protocol import values
 from ...protocol.access import TABLE_SUFFIX
 from ...protocol.bundles import NO_USER
 from ...protocol.limits import DELAY_MAX_MS
+from ...sources.modules import script
 from .baselines import Baselines, ColumnsOfArguments
 
 PREFIX: Final = f"{NO_USER}/runs/"

@@ -6,9 +6,9 @@ the numbers start again, and the call takes the stored result.
 
 from threading import get_ident
 
-from ...capture.code.modules import script
 from ...client.reuse.reports import log_or_print
 from ...client.reuse.stored import job_id
+from ...sources.modules import script
 from ..futures.call import Unread
 
 _script_call_hashes: set[int] = set()  # the hashes of the calls of all executors of this script

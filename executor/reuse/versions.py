@@ -16,7 +16,6 @@ from itertools import islice
 from types import FunctionType
 from typing import Any, Final, NamedTuple
 
-from ...capture.code.modules import Source, Sources, attributes_of, script, stamp_of
 from ...capture.fingerprint import Parts, digest_of_parts
 from ...capture.objects import namesakes
 from ...client.jobs.inputs import Inputs
@@ -24,6 +23,7 @@ from ...client.jobs.spec import Arguments, JobSpec
 from ...client.types.calls import SCALARS
 from ...common import IMPORTED_S
 from ...protocol.markers import is_task
+from ...sources.modules import Source, Sources, attributes_of, script, stamp_of
 from ..calls import count_supplied
 from ..descriptions import name_arguments
 from .baselines import Cells

@@ -12,8 +12,8 @@ from penstock.broker.node.turn_context import Limits
 from penstock.broker.queues.dependents import Child, Dependents, ParentEnd
 from penstock.broker.rows.cells import AWAITED, WAITING_BATCH
 from penstock.broker.rows.row_store import RowStore
+from penstock.embedded.memory_disk import MemoryDisk
 from penstock.protocol import wire
-from penstock.testing.memory_disk import MemoryDisk
 
 OFFSETS = 5_000
 WIDTHS = (1, 1, 1, 2, 700, 3_000)

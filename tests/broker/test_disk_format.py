@@ -17,11 +17,11 @@ from penstock.broker.queues.queue_row import GroupRow, QueueRow
 from penstock.broker.rows.cells import SUBMITTERS
 from penstock.broker.storage.rows import FORMAT, TABLES
 from penstock.broker.storage.store import Store
+from penstock.embedded.memory_disk import MemoryDisk
 from penstock.peers import commands as cmd
 from penstock.peers.entry import Entry
 from penstock.protocol.version import PROTOCOL, PROTOCOLS
 from penstock.protocol.wire import pack_payload
-from penstock.testing.memory_disk import MemoryDisk
 
 # What a start relies on. Has it changed since the last release? Then it needs a new protocol with the next disk format
 # (protocol/version.py): write that and the change here. Options of queues, commands and fields at their end need none,

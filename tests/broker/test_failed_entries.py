@@ -13,9 +13,9 @@ from penstock.broker.node.applier import RETRY_MS
 from penstock.broker.node.internal_errors import StateLost
 from penstock.broker.node.outbox import Message
 from penstock.broker.node.turn_context import Limits
+from penstock.embedded.nodes import Nodes
 from penstock.peers.entry import Entry
 from penstock.protocol import wire
-from penstock.testing.nodes import Nodes
 
 POISON = b"poison"
 

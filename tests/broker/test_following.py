@@ -11,6 +11,7 @@ from penstock.broker.node import node as broker_node
 from penstock.broker.node.node import Node, Turn
 from penstock.broker.node.outbox import Message
 from penstock.broker.node.turn_context import Limits, Surroundings
+from penstock.embedded.memory_disk import MemoryDisk
 from penstock.peers.commands import SetMembers, UseSequence
 from penstock.peers.entry import Entry, HardState
 from penstock.peers.raft.core import Raft, Timing
@@ -24,7 +25,6 @@ from penstock.peers.raft.messages import (
 )
 from penstock.peers.transport.messages import DiskReport
 from penstock.protocol import wire
-from penstock.testing.memory_disk import MemoryDisk
 
 
 class Replica:

@@ -13,8 +13,8 @@ from penstock.broker.queues.job_records import JobRecords
 from penstock.broker.queues.message_ranges import Failure, JobRecord, Outcome
 from penstock.broker.queues.outcomes import Outcomes
 from penstock.broker.rows.row_store import RowStore
+from penstock.embedded.memory_disk import MemoryDisk
 from penstock.protocol.limits import LINES_BYTES_MAX
-from penstock.testing.memory_disk import MemoryDisk
 
 END = 12
 offsets = st.integers(0, END - 1)

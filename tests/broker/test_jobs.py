@@ -14,10 +14,10 @@ from penstock.broker.requests.proposals import BULK_WORK
 from penstock.broker.state import job_status
 from penstock.broker.state.sessions import WINDOW
 from penstock.broker.storage.recovery import load_state_machine
+from penstock.embedded.memory_disk import MemoryDisk
 from penstock.peers import commands as cmd
 from penstock.protocol import wire
 from penstock.protocol.runs import SHARED, Run
-from penstock.testing.memory_disk import MemoryDisk
 
 
 @pytest.fixture(params=["now and then", "in every turn"])

@@ -30,12 +30,12 @@ from penstock.broker.state.job_status import Jobs
 from penstock.broker.state.queue_info import queue_info
 from penstock.broker.state.sessions import WINDOW, Answer
 from penstock.broker.storage.recovery import load_state_machine
+from penstock.embedded.memory_disk import MemoryDisk
 from penstock.peers import commands as cmd
 from penstock.peers.entry import Entry
 from penstock.peers.raft.messages import Members
 from penstock.protocol.operations import STARTS
 from penstock.protocol.wire import pack_payload
-from penstock.testing.memory_disk import MemoryDisk
 
 NAMES = ("a", "b", "t", "keys", "a.dead", "t.dead")
 GROUPS = ("g", "h")

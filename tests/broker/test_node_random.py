@@ -15,10 +15,10 @@ from penstock.broker.node import checkpoint
 from penstock.broker.node.turn_context import Limits
 from penstock.broker.storage.recovery import load_state_machine
 from penstock.common.errors import ERRORS
+from penstock.embedded.memory_disk import MemoryDisk
 from penstock.protocol import wire
 from penstock.protocol.runs import Run
 from penstock.protocol.version import VERSION
-from penstock.testing.memory_disk import MemoryDisk
 
 pytestmark = pytest.mark.slow
 

@@ -12,7 +12,7 @@ from penstock.broker.queues.pending_chunks import PendingChunks
 from penstock.broker.queues.timer_queue import SEARCHED_MAX, TimerQueue
 from penstock.broker.queues.wall_clock import WallClock
 from penstock.broker.rows.row_store import RowStore
-from penstock.testing.memory_disk import MemoryDisk
+from penstock.embedded.memory_disk import MemoryDisk
 
 ONE_TASK = (0,)
 

@@ -10,7 +10,7 @@ from penstock.broker.queues.message_ranges import Span
 from penstock.broker.queues.ranges import RangeSet
 from penstock.broker.queues.wall_clock import WallClock
 from penstock.broker.rows.row_store import RowStore
-from penstock.testing.memory_disk import MemoryDisk
+from penstock.embedded.memory_disk import MemoryDisk
 
 offsets = st.sets(st.integers(0, 40))
 pairs = st.tuples(st.integers(0, 40), st.integers(1, 8))

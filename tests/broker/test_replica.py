@@ -17,6 +17,7 @@ from penstock.broker.requests.membership import cluster_info
 from penstock.broker.requests.proposals import Proposal
 from penstock.broker.state.events import TYPES
 from penstock.common.errors import InvalidArgument
+from penstock.embedded.memory_disk import MemoryDisk
 from penstock.peers.commands import Create, Noop, Pause, Secure, SetMembers
 from penstock.peers.entry import Entry, HardState
 from penstock.peers.node_address import Address
@@ -24,7 +25,6 @@ from penstock.peers.raft.core import APPLY_BYTES, Raft, Timing
 from penstock.peers.raft.log import RaftLog
 from penstock.peers.raft.messages import AppendEntries, AppendEntriesResponse, Members, RequestVoteResponse
 from penstock.protocol import wire
-from penstock.testing.memory_disk import MemoryDisk
 
 ADDRESSES = {node: Address(f"ipc://c{node}", f"ipc://l{node}", f"ipc://p{node}") for node in (1, 2, 3)}
 

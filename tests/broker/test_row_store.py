@@ -11,7 +11,7 @@ from penstock.broker.node import checkpoint
 from penstock.broker.queues.extents import EXTENTS, Extents
 from penstock.broker.queues.message_ranges import Extent
 from penstock.broker.rows.row_store import NEVER_MS, RowCache, RowKind, Rows, RowStore, fields_of, number
-from penstock.testing.memory_disk import MemoryDisk
+from penstock.embedded.memory_disk import MemoryDisk
 
 
 class Item(NamedTuple):

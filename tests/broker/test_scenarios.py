@@ -10,7 +10,7 @@ from kit.world import World
 
 from penstock.broker.node.turn_context import Limits
 from penstock.broker.storage.store import Store
-from penstock.testing.memory_disk import MemoryDisk
+from penstock.embedded.memory_disk import MemoryDisk
 
 FOLDER = Path(__file__).parent / "scenarios"
 MAP_BYTES = 64 << 20

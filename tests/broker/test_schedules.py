@@ -18,10 +18,10 @@ from penstock.broker.requests.cron import Calendar
 from penstock.broker.state import schedules
 from penstock.broker.state.schedules import Timing
 from penstock.common.errors import InvalidArgument
+from penstock.embedded.memory_disk import MemoryDisk
 from penstock.peers import commands as cmd
 from penstock.peers.entry import Entry
 from penstock.protocol import wire
-from penstock.testing.memory_disk import MemoryDisk
 
 MINUTE_MS = 60_000
 JOB = wire.pack_payload([b"report"], [{"penstock-task": "nightly"}])

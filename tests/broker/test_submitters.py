@@ -7,8 +7,8 @@ from penstock.broker.node.turn_context import Limits
 from penstock.broker.queues.submitters import RUNS_MAX, Submitters
 from penstock.broker.rows.cells import SUBMITTERS
 from penstock.broker.rows.row_store import RowStore
+from penstock.embedded.memory_disk import MemoryDisk
 from penstock.protocol import wire
-from penstock.testing.memory_disk import MemoryDisk
 
 
 @pytest.fixture(params=[8192, 1], ids=["in memory", "on disk"])

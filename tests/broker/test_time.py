@@ -1,12 +1,12 @@
 """Rule 10: leases expire by the time of the primary that granted or renewed them, and a new primary gives them time."""
 
 from penstock.broker.commands.state_machine import StateMachine
+from penstock.embedded.memory_disk import MemoryDisk
 from penstock.peers import commands as cmd
 from penstock.peers.entry import Entry
 from penstock.peers.raft.messages import AppendEntries, AppendEntriesResponse, RequestVoteResponse
 from penstock.protocol import wire
 from penstock.protocol.version import PROTOCOL
-from penstock.testing.memory_disk import MemoryDisk
 
 from .test_replica import Replica
 

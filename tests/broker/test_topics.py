@@ -12,8 +12,8 @@ from penstock.broker.node.turn_context import Limits
 from penstock.broker.queues.message_ranges import Extent
 from penstock.broker.queues.queue import Queue
 from penstock.broker.state.state import State
+from penstock.embedded.memory_disk import MemoryDisk
 from penstock.protocol.queue_options import TOPIC, Options
-from penstock.testing.memory_disk import MemoryDisk
 
 NOW_MS = 10_000
 

@@ -12,13 +12,13 @@ import cloudpickle
 import pytest
 
 from penstock import InvalidArgument
-from penstock.capture.code.modules import codes_in
 from penstock.capture.objects import bytecode, old_bytecode
 from penstock.capture.objects.pickling import dump_result
 from penstock.client.types.job_errors import rebuild_exception
 from penstock.executor.futures.old_slots import load_result
 from penstock.protocol.pythons import PYTHON
 from penstock.protocol.values import pack
+from penstock.sources.modules import codes_in
 
 THIS_PYTHON = "Python {}.{}".format(*sys.version_info)
 MISMATCH = f"pickled by Python 3.99, and this process runs {THIS_PYTHON}"
@@ -49,7 +49,7 @@ def test_a_result_of_another_python_keeps_its_data_and_its_functions_raise(load)
 
 
 def test_a_function_in_an_exception_of_another_python_raises():
-    error = rebuild_exception(pack({"pickle": dump_as_other_python(ValueError(make_closure(2)))}), pickled=True)
+    error = rebuild_exception(pack({"pickle": dump_as_other_python(ValueError(make_closure(2)))}), bytecode.loads)
     with pytest.raises(InvalidArgument, match=MISMATCH):
         error.args[0]()
 

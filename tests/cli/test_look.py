@@ -9,7 +9,7 @@ import pytest
 
 import penstock
 from penstock.cli.local.private_daemon import PrivateDaemon
-from penstock.testing.read_only_broker import ServedBackup, shown
+from penstock.embedded.read_only_broker import ServedBackup, shown
 
 from .conftest import Shell
 

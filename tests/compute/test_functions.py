@@ -10,7 +10,7 @@ import allowed_module
 import pytest
 
 from penstock import InvalidArgument, JobFailed, connect
-from penstock.client.jobs.functions import function_job
+from penstock.client.code.function_jobs import function_job
 from penstock.compute.calls.functions import AllowedModules
 from penstock.compute.loading.task_module import default_task, tasks_by_queue
 from penstock.compute.pool.config import PoolConfig, plan_of

@@ -6,8 +6,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from penstock.compute.calls import value_cache
-from penstock.compute.calls.value_cache import ValueCache
+from penstock.compute.programs import value_cache
+from penstock.compute.programs.value_cache import ValueCache
 
 
 class Pool:

@@ -3,7 +3,7 @@
 import msgpack
 import pytest
 
-from penstock.client.jobs.functions import function_job
+from penstock.client.code.function_jobs import function_job
 from penstock.client.jobs.spec import JobSpec
 from penstock.protocol.headers import PICKLED
 from penstock.protocol.values import pack

@@ -9,11 +9,11 @@ from penstock.broker.node.node import Node, Turn
 from penstock.broker.node.turn_context import Limits, Surroundings
 from penstock.broker.storage.recovery import recover
 from penstock.broker.storage.store import Store
+from penstock.embedded.memory_disk import MemoryDisk
 from penstock.peers.raft.core import Timing
 from penstock.peers.raft.messages import Members
 from penstock.protocol import wire
 from penstock.protocol.operations import COUNTED
-from penstock.testing.memory_disk import MemoryDisk
 
 START_MS = 1_000_000
 FIRST_QUEUE = f"1-{START_MS:x}"  # The incarnation of the first queue, if it is created at the start.

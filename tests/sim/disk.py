@@ -13,11 +13,11 @@ from penstock.broker.node.checkpoint import Writes, has_only_entries, unpack_con
 from penstock.broker.storage.rows import FORMAT
 from penstock.broker.storage.snapshot_export import chain
 from penstock.broker.storage.snapshot_import import BadSnapshot
+from penstock.embedded.memory_disk import MemoryDisk
 from penstock.peers.commands import SetMembers
 from penstock.peers.entry import CorruptEntry, decode, encode, verify
 from penstock.peers.raft.messages import Members
 from penstock.peers.transport.messages import DiskReport
-from penstock.testing.memory_disk import MemoryDisk
 
 from .journal import SimulatedJournal
 

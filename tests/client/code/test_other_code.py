@@ -8,11 +8,11 @@ from kit.desk import Desk, restartable_daemon
 from kit.waiting import wait_for_log
 
 import penstock
-from penstock.capture.code.modules import Source
 from penstock.cli.local.node_folder import node_token
 from penstock.cli.local.processes import PENSTOCK, stop
-from penstock.client.code.comparing import digests_of
 from penstock.client.connection import operations
+from penstock.client.jobs.comparing import digests_of
+from penstock.sources.modules import Source
 from penstock.testing.fixtures import broker as broker
 
 WARNING = "was computed by other code"

@@ -6,9 +6,9 @@ import pytest
 from kit.world import Client, World
 
 import penstock
+from penstock.embedded.memory_disk import MemoryDisk
 from penstock.peers import commands as cmd
 from penstock.protocol.wire import pack_payload
-from penstock.testing.memory_disk import MemoryDisk
 
 
 def test_a_waiting_job_is_replaced_and_a_running_one_is_followed_once(client):

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 import penstock
-from penstock.client.jobs.functions import function_job
+from penstock.client.code.function_jobs import function_job
 from penstock.testing import Broker
 
 if TYPE_CHECKING:

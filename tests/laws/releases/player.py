@@ -118,7 +118,11 @@ def import_from(release: Release, module: str) -> ModuleType:
 
 def simulate_broker(broker: Release) -> None:
     """Give the simulator the nodes of `broker`, and the working tree's latency and points of faults."""
-    network, nodes = import_from(WORKING_TREE, "testing.simulation.network"), import_from(broker, "testing.nodes")
+    network = import_from(WORKING_TREE, "testing.simulation.network")
+    try:
+        nodes = import_from(broker, "embedded.nodes")
+    except ModuleNotFoundError:  # 0.10.0 has them elsewhere.
+        nodes = import_from(broker, "testing.nodes")
     network.Nodes, network.Limits, world.Network = nodes.Nodes, nodes.Limits, network.Network
     connection.FaultPoints = import_from(WORKING_TREE, "testing.simulation.connection").FaultPoints
 

@@ -1,4 +1,4 @@
-"""Checks the options `reuse` and `version`. This module is quick to import, unlike the others in this package."""
+"""Checks the options `reuse` and `version`."""
 
 from collections.abc import Sequence
 from typing import Any, Final

@@ -17,12 +17,12 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from ...capture.code import modules
-from ...capture.code.frozen import FrozenModules, root_of, show_in_tracebacks
-from ...capture.code.modules import Source, Sources
 from ...common.errors import InvalidArgument, shown
 from ...common.system.file_system import is_same_disk
 from ...protocol.bundles import Reference
+from ...sources import modules
+from ...sources.frozen import FrozenModules, root_of, show_in_tracebacks
+from ...sources.modules import Source, Sources
 from ..tasks.job_metadata import JobMetadata
 from ..tasks.saved_values import JobOrigin
 from ..tasks.task import Task, refusing_jobs
@@ -37,7 +37,7 @@ def fetch_bundle(origin: JobOrigin, reference: Reference, job: JobMetadata | Non
 
     `origin` gives access to the job's broker, and `reference` has the bundle's digest and its expected version.
     """
-    from ...capture.code.bundle import Bundle  # Plain tasks never need this module.
+    from ...capture.code.bundle import Bundle  # A call by name never needs this module.
 
     parts: list[bytes] = []
     download(origin, reference, job, reference.digest, parts.append)
@@ -124,7 +124,7 @@ def may_import_script(bundle: Bundle, path: str) -> bool:
 
     The file must have an `if __name__ == "__main__":` guard, and its definitions must match those in the bundle.
     """
-    from ...capture.code.surroundings import definitions_in  # Plain tasks never need this module.
+    from ...capture.code.surroundings import definitions_in  # A call by name never needs this module.
 
     try:
         text = Path(path).read_bytes()

@@ -1,7 +1,7 @@
 """What a worker process keeps for each program that submits calls through an executor.
 
-This is the program's code bundle, its global variables, and its large argument values. Workers of plain tasks load
-this module too, so it imports most of `capture/` on first use.
+This is the program's code bundle, its global variables, and its large argument values. A call by name needs little of
+that, so this module imports most of `capture/` on first use.
 """
 
 import socket
@@ -11,21 +11,24 @@ from functools import cached_property, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from ...capture.code import modules
 from ...common.errors import InvalidArgument, PermissionDenied
 from ...protocol import values
 from ...protocol.bundles import Reference, reference_in
 from ...protocol.headers import BUNDLE, STATE
 from ...protocol.log_lines import NOTE
+from ...sources import modules
+from ...sources.frozen import FrozenModules
+from ..process.read_files import ReadFiles
 from ..tasks.current_job import Running, running_call
-from .bundles import fetch_bundle, may_import_script, script_path_of
+from ..tasks.result_error import InitializerFailed
+from .bundles import enter, fetch_bundle, may_import_script, script_path_of
 from .listed_values import buffer_of
+from .lost_files import LostFiles
 
 if TYPE_CHECKING:
     from ...capture.code.bundle import Bundle
     from ...capture.objects.unpickling import Fetch, Namespace
     from ...capture.state.output_files import OutputGuard
-    from .lost_files import LostFiles
     from .program_state import ProgramStates
 
 CALLS_USER_CODE = True  # `capture/inputs/origins.py` counts what the called code reads as an input.
@@ -33,10 +36,6 @@ CALLS_USER_CODE = True  # `capture/inputs/origins.py` counts what the called cod
 NAMESPACES_MAX: Final = 16  # A worker process keeps the global variables of this many submitting programs.
 PROGRAMS_MAX: Final = 1_000
 SHOWN_MAX: Final = 5
-
-
-class InitializerFailed(Exception):
-    """The initializer of an executor has raised an exception."""
 
 
 class Entered(NamedTuple):
@@ -55,12 +54,11 @@ class Entered(NamedTuple):
 class Programs:
     """The state that this process keeps for the programs whose executor calls it has run.
 
-    In `penstock.testing`, `is_pool` is false, and no code bundle is loaded.
+    In `penstock.testing`, jobs have no `pool_directory`, and no code bundle is loaded.
     """
 
     def __init__(self) -> None:
         self._last_agreement: object = None  # the circumstances of the latest comparison, if it has found no difference
-        self.is_pool = False
         self.entered: Entered | None = None
         self.lost_files: LostFiles | None = None  # This is set if the bundle had to be unpacked.
         self.output_guard: OutputGuard | None = None  # This is set if a program has files open for writing.
@@ -77,6 +75,53 @@ class Programs:
         self._libraries: dict[str, str] = {}
         # len(sys.modules) when library versions were last compared. They are compared again after new imports.
         self._module_count = 0
+        self._served_programs: set[str] = set()
+        # The files that jobs have read. This stays None if the bundle belongs to a single program.
+        self._read_files: ReadFiles | None = None
+
+    def enter(
+        self,
+        reference: Reference,
+        running: Running,
+        cache: Path,
+        is_shared: bool,
+        pool_finder: FrozenModules | None,
+        keep_state: Callable[[], None],
+    ) -> Bundle:
+        """Fetch a job's bundle, make this process import its modules, and return it. Raises InvalidArgument.
+
+        The bundle may be unpacked below `cache`, into a directory that `is_shared` among the ranks of an MPI world.
+        `pool_finder` is the import finder for the pool's own code, and `Entered` explains `keep_state`. If the bundle
+        cannot be read, this process stays as it is, and the next job tries its own copy.
+        """
+        try:
+            bundle = _bundle_of(running, reference)
+        except PermissionDenied as error:
+            raise InvalidArgument(
+                f"the pool cannot read the bundle of this job: {error}",
+                f"give the pool the right pull:{reference.queue}, or submit the job again to the pool's queue",
+            ) from error
+
+        def claim_tree(unpacked: Path) -> Path:
+            self.lost_files = LostFiles(unpacked, is_shared=is_shared)
+            return self.lost_files.tree
+
+        tree = enter(bundle, cache, pool_finder, claim_tree)
+        self.protect_output_files(bundle)
+        self._read_files = None if bundle.only_for else ReadFiles([running.origin.pool_directory])
+        self.entered = Entered(reference.digest, bundle, cache, keep_state, tree)
+        return bundle
+
+    def is_stale_for(self, reference: Reference) -> bool:
+        """Return whether this process must be replaced before it runs the job that `reference` belongs to.
+
+        That is so if the job comes from a program that this process has not served, and a file that earlier jobs have
+        read has changed since.
+        """
+        if reference.program in self._served_programs:
+            return False
+        self._served_programs.add(reference.program)
+        return self._read_files is not None and self._read_files.have_changed()
 
     def protect_output_files(self, bundle: Bundle) -> None:
         """Keep imports from emptying the files that the bundle's program has open for writing."""
@@ -94,7 +139,7 @@ class Programs:
         compared now.
         """
         running = running_call()
-        header = running.headers.get(BUNDLE) if running is not None and self.is_pool else None
+        header = running.headers.get(BUNDLE) if running is not None and running.origin.pool_directory else None
         if running is None or type(header) is not str or header in self._compared_headers:
             return
 
@@ -118,7 +163,7 @@ class Programs:
         if self._failures is not None and not self._failures:  # The worker has taken all of the program's values.
             return
         running = running_call()
-        if running is not None and self.is_pool and type(header := running.headers.get(STATE)) is str:
+        if running is not None and running.origin.pool_directory and type(header := running.headers.get(STATE)) is str:
             # Skip the check if the last one agreed in the same circumstances. Only an import can add values to it.
             circumstances = header, len(sys.modules), self.entered
             if circumstances != self._last_agreement or self._failures:
@@ -211,7 +256,9 @@ class Programs:
         else:
             # Without a loaded bundle, the initializer runs only in `penstock.testing`, and not in a pool.
             reference = reference_in(running.headers)
-            packed = b"" if reference is None or self.is_pool else _bundle_of(running, reference).initializer
+            packed = b""
+            if reference is not None and not running.origin.pool_directory:
+                packed = _bundle_of(running, reference).initializer
         if not packed:
             # The caller adds an entry for each bundle, so keep the dictionary bounded.
             if len(self._initializer_errors) >= PROGRAMS_MAX:

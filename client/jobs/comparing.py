@@ -13,9 +13,9 @@ from functools import cache
 from hashlib import sha256
 from typing import Any, Final
 
-from ...capture.code import modules
-from ...capture.code.modules import Source, Sources
-from ..jobs.other_code import Comparison
+from ...sources import modules
+from ...sources.modules import Source, Sources
+from .other_code import Comparison
 
 _DIGEST_LENGTH: Final = 6  # The length of the digest of a module's name, and of the digest of its text.
 # Most programs never compare, so these patterns are compiled on first use.

@@ -8,6 +8,7 @@ from types import FunctionType
 from typing import Any, Final
 
 from ...protocol.log_lines import NOTE
+from ...sources import modules
 from ..tasks.current_job import Running
 
 PAUSE_FACTOR: Final = 200  # The globals are searched again after this many times the duration of a search.
@@ -30,8 +31,7 @@ class CopiedGenerators:
         key = function.__qualname__ if type(function) is FunctionType else None
         if time.monotonic() < self._next_s.get(key, 0.0):
             return []
-        from ...capture.code import modules  # These modules are imported here because pools of tasks do not need them.
-        from ...capture.objects.contents import is_generator
+        from ...capture.objects.contents import is_generator  # A call by name never needs these modules.
         from ...capture.objects.generators import STATE_SETTERS
         from ...capture.state.seeds import digest_of_generators
 

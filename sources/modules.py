@@ -16,8 +16,8 @@ from importlib.util import find_spec
 from types import CodeType, FunctionType, ModuleType
 from typing import Any, Final, NamedTuple
 
-from ...common import IMPORTED_S
-from ...protocol.bundles import VERSION_LENGTH
+from ..common import IMPORTED_S
+from ..protocol.bundles import VERSION_LENGTH
 from . import autoreload
 
 log = logging.getLogger("penstock")

@@ -1,0 +1,128 @@
+"""What happens around a call in a process that serves a shipped program, or that records inputs.
+
+A call's *record* lists the inputs that it has read, such as code and files, so that a later run can tell whether the
+result may be reused.
+"""
+
+from collections.abc import Callable, Iterable
+from typing import TYPE_CHECKING, Any, Protocol
+
+from ...protocol.headers import RECORDED
+from ..tasks.current_job import Running
+from .communicators import warn_of_communicators
+from .copied_generators import Watched, copied_generators
+from .programs import programs
+from .recorded_calls import start_recorded_call
+
+if TYPE_CHECKING:
+    from .call_record import RecordedCall
+
+# Takes this rank's record, and returns the records of all ranks of the call.
+type ShareRecord = Callable[[bytes], Iterable[bytes]]
+
+
+class Call(Protocol):
+    """The fields of a `LoadedCall` that matter here."""
+
+    package: str
+    is_batch: bool
+
+    @property
+    def function(self) -> Callable[..., Any]: ...
+
+    @property
+    def inputs(self) -> list[Any]: ...
+
+
+class CallWatch:
+    """Watches one call. Use `begin` before it, `check_files` and `finish` after it, and `close` in any case."""
+
+    def __init__(self, running: Running, first: Running, is_of_program: bool, is_pickled: bool) -> None:
+        """Start to watch the `running` call, which may still have to be loaded.
+
+        `first` is the job that gets the record, which differs only on an MPI rank without jobs. A call `is_of_program`
+        if an executor has sent it, and `is_pickled` if it has not arrived as a name.
+        """
+        self._running = running
+        self._first = first
+        self._is_of_program = is_of_program
+        self._is_pickled = is_pickled
+        # Loading a pickled call runs the executor's initializer, whose inputs count for all its calls.
+        self._recorder: RecordedCall | None = start_recorded_call(first) if is_pickled else None
+        self._generators: Watched | None = None  # The random number generators that the call may draw from.
+        # Returns the packages from which the call has drawn random numbers without a seed.
+        self._list_unseeded_draws: Callable[[], list[tuple[str, int]]] = list
+
+    @property
+    def is_recorded(self) -> bool:
+        return self._recorder is not None
+
+    def begin(self, call: Call, comm: Any = None) -> None:
+        """Start to record a call that has been loaded. `comm` is its communicator on MPI ranks.
+
+        Raises InvalidArgument if loading has tried to empty one of the program's output files.
+        """
+        running = self._running
+        if call.is_batch or RECORDED in running.headers:
+            self._recorder = self._recorder or start_recorded_call(self._first)
+            if self._recorder is not None:
+                self._recorder.begin(call.function, call.inputs, call.package)
+
+        if self._is_pickled:
+            self._list_unseeded_draws = programs.watch_draws(running, call.function)
+            if comm is None:
+                self._generators = copied_generators.watch(call.function, programs.latest)
+            else:
+                warn_of_communicators(running, comm, call.function, call.inputs)
+
+        if programs.output_guard is not None and (refusal := programs.output_guard.find_refusal()):
+            raise refusal
+        if programs.lost_files is not None:
+            programs.lost_files.begin(running)
+
+    def check_files(self, error: BaseException | None) -> BaseException | None:
+        """Return the exception with which the call ends, given the `error` of its function. Losing a file is one."""
+        if programs.output_guard is not None:
+            error = _add_loss(error, programs.output_guard.find_refusal())
+        if programs.lost_files is not None:
+            error = _add_loss(error, programs.lost_files.end(self._running))
+        return error
+
+    def finish(self, call: Call, share: ShareRecord | None) -> bytes:
+        """Warn about the random numbers of a call that has returned. Return its packed record, or b"" if it has none.
+
+        `share` is None unless the call runs on MPI ranks.
+        """
+        if self._generators and self._running.origin.pool_directory:
+            copied_generators.warn(self._running, self._generators, programs.latest)
+        draws = self._list_unseeded_draws()
+        if self._recorder is None:
+            return b""
+
+        self._recorder.record_draws(draws)
+        if share is not None:
+            self._recorder.share(share, call.is_batch)
+        return self._recorder.finish()
+
+    def store_record(self, record: bytes) -> None:
+        """Save the result of `finish` with the call's jobs."""
+        assert self._recorder is not None
+        self._recorder.store(record)
+
+    def close(self) -> None:
+        """Stop recording, and warn if this worker differs from the submitting program."""
+        if self._recorder is not None:
+            self._recorder.close()
+        if self._is_of_program:
+            programs.compare_state()  # The call may have imported more modules.
+            programs.compare_libraries()
+
+
+def _add_loss(error: BaseException | None, loss: Exception | None) -> BaseException | None:
+    """Return the exception of a call that may have lost files. A call that has failed keeps its own exception."""
+    if loss is None:
+        return error
+    if error is None or (isinstance(error, SystemExit) and error.code in (0, None)):  # An MPI rank may end like this.
+        return loss
+    error.add_note(str(loss))
+    return error
