@@ -51,7 +51,6 @@ from .ranks import find_rank_keys, find_script_changes, is_of_rank, surroundings
 from .reach import Reach, assignments_in, reach_of, uses_of
 from .seeds import digest_of_generators, may_seed_own_generators, seeds_of_program
 from .settings import NOT_REPEATED, SETTINGS, current_settings
-from .unrepeated import warn_of_statements
 
 # A shared pool gets only this many bytes of each digest, because a value may be a password.
 SHORT_DIGEST_BYTES: Final = 3
@@ -79,6 +78,7 @@ class StateSender:
         self.digest = ""  # the hash of the latest description, or "" if there is nothing to describe
         self.modules: list[str] = []
         self.has_code = False  # true if the description has bytecode
+        self.search_count = 0  # how often the whole state has been searched
         self.reuses = False  # true if the results of the calls may be reused
         # The variables that the program has ever changed. They stay here, because a node may start with other values.
         self.variables: set[str] = set()
@@ -225,9 +225,8 @@ class StateSender:
             )
             self._description = description
 
-        # Prepare the quick check for changes, and warn of the script's statements that the workers do not repeat.
         self._watch(reach)
-        warn_of_statements(reach.names | {getattr(root, "__name__", "") for root in self._roots.values()})
+        self.search_count += 1
         self._next_search_s = (now_s := time.monotonic()) + SEARCH_PAUSE_FACTOR * (now_s - start_s)
 
     def _compute_reach(self, assigned: set[Key]) -> Reach:
@@ -325,7 +324,8 @@ class StateSender:
         libraries = _list_libraries(reach)
         configured = {key[0].partition(".")[0] for key in (*list_assigned_keys(), *(key for key, _ in setter_calls()))}
         for change, contents in self._changes.values():
-            if (change.kind == CALL or CALLED in change.key) and change.package in {*libraries, *reach.modules}:
+            is_about_object = CALLED in change.key or (change.kind == CALL and is_own_module(change.key[0]))
+            if is_about_object and change.package in {*libraries, *reach.modules}:
                 warn_once(f"a shared pool does not repeat {change.name}: use an initializer, or Executor(state=True)")
             is_set = change.kind == SETTING and (SETTINGS[change.name].affects_numbers or change.package in configured)
             is_compared = is_set or (change.kind == VALUE and CALLED not in change.key)
@@ -423,7 +423,8 @@ class StateSender:
         for name, (change, contents) in self._changes.items():
             if change.kind != CALL or change.value is not MISSING:
                 yield [change.kind, name, change.key, contents.result, self._pickle(name, contents)]
-            elif change.package in _list_libraries(reach) or change.key[0] in reach.modules:
+            # `unrepeated.py` deals with the setters of libraries. Here, the setter is a method of some object.
+            elif change.key[0] in reach.modules or (CALLED in change.key and change.package in _list_libraries(reach)):
                 warn_once(f"the workers do not repeat {name}: if the calls need it, move it into an initializer")
 
     def _pickle(self, name: object, contents: Contents) -> Any:
