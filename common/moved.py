@@ -61,6 +61,8 @@ _RENAMED: Final = {
     "client.reuse.input_checks": "capture.inputs.checks",
     "client.reuse.inputs": "capture.inputs.record",
     "compute.process.audit": "common.audit_hook",
+    "compute.tasks.wrapper_code": "compute.tasks.wrappers.bytecode",
+    "compute.tasks.wrapper_flow": "compute.tasks.wrappers.flow",
     "peers.texts": "common.text",
     "peers.texts.plain_values": "common.text.json_values",
     "peers.texts.spreadsheet": "common.spreadsheets.csv_writer",

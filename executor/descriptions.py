@@ -133,21 +133,17 @@ def _count_supplied(wrapper: Any, body: FunctionType, inner: Any) -> int | None:
     Return None if it may drop or reorder them. `body` is the wrapper itself, or its method `__call__`.
     """
     if body not in _SUPPLIED:
-        from ..compute.tasks.wrapper_code import WrapperCode  # Only decorated functions need it.
+        from ..compute.tasks.wrappers import count_leading_arguments  # Only decorated functions need it.
 
-        parameters, args, kwargs = getargs(body.__code__)
         # Find the names by which the wrapper's code can refer to `inner`: the wrapper's attributes that hold it.
         references = {
             name: attribute
             for name in body.__code__.co_names
             if (attribute := getattr_static(wrapper, name, None)) is inner
         }
-        # In a method, the first parameter, `self`, refers to the wrapper. The slice takes one parameter if `body` is a
-        # method, and none otherwise. `WrapperCode` then analyzes how the bytecode passes the arguments on.
-        code = WrapperCode(
-            body, args, kwargs, inner, references | dict.fromkeys(parameters[: body is not wrapper], wrapper)
-        )
-        _SUPPLIED[body] = code.leading if code.keeps_order else None
+        if body is not wrapper:  # In a method, the first parameter, `self`, refers to the wrapper.
+            references |= dict.fromkeys(getargs(body.__code__).args[:1], wrapper)
+        _SUPPLIED[body] = count_leading_arguments(body, inner, references)
     return _SUPPLIED[body]
 
 

@@ -32,8 +32,9 @@ from ...client.jobs.spec import JobSpec, with_context
 from ...client.large.stubs import read_inline, read_saved_inline
 from ...client.types.job_ids import Parent, parse_id
 from ...common.errors import Interrupted, InvalidArgument, NotFound, PenstockError
+from ...compute.tasks.callables import signature_of
 from ...compute.tasks.current_job import current_job, mark_returned, running_call
-from ...compute.tasks.parameters import Parameters, signature_of
+from ...compute.tasks.parameters import Parameters
 from ...compute.tasks.result_error import unsendable
 from ...compute.tasks.retry_later import OtherVersion, mark_refusal
 from ...compute.tasks.task import Task as PoolTask

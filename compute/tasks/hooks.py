@@ -15,8 +15,8 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from ...common.errors import InvalidArgument, shown
+from .callables import signature_of
 from .current_job import CurrentJob
-from .parameters import signature_of
 
 if TYPE_CHECKING:
     import asyncio

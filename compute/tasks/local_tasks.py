@@ -7,8 +7,8 @@ from typing import Any
 from ...client.jobs.inputs import Handle, contains
 from ...common.errors import InvalidArgument
 from ...common.warnings import warn_once
+from .callables import signature_of
 from .conversions import FROM_CALLER
-from .parameters import signature_of
 
 
 def local_call(task: Any, target: Any) -> tuple[Any, Callable[..., Any]]:

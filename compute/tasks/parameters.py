@@ -1,33 +1,30 @@
-"""Describes how a function is called through its decorators, and turns a job's named arguments back into a call.
+"""Turns a job's named arguments back into a call, in the form that the function's decorators need.
 
-A "wrapper" is the function that a decorator puts around another function. `WrapperCode` reads its bytecode to learn
-whether it looks into `args` (it "needs positions") or into `kwargs` (it "needs names"), and which `keys` it uses there.
+A "wrapper" is the function that a decorator puts around another function. It "needs positions" if it looks into `args`,
+and "needs names" if it looks into `kwargs`. `wrappers/` finds that out, unless the task's option `positional` decides.
+
+A call that was written in Python has a `count` of its positional arguments. A job from a dictionary, the command line,
+HTTP or a schedule has only names, so its form must be chosen here. It is refused if no form is known to be right.
 """
 
-import inspect
-from collections.abc import Callable, Mapping, Sequence
-from functools import partial
+from collections.abc import Callable, Mapping
 from inspect import Parameter
-from keyword import iskeyword
-from types import FunctionType, MethodType
 from typing import Any, Final
 
-from ...common.signatures import read_signature
-from .wrapper_code import WrapperCode, body_of, inner_of
-from .wrapper_flow import library_of
+from ...common.errors import InvalidArgument
+from .callables import BY_POSITION, SUPPLIED, find_starred_names, make_optional, without_first
+from .wrappers import read_wrappers
 
-_BY_POSITION: Final = (Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD)
-_STARRED: Final = (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)
-_SUPPLIED: Final = ...  # The default of a parameter for which a wrapper may supply the argument.
-UNCLEAR_WARNING: Final = (
-    "cannot tell whether its decorators need the arguments by position or by name, so its result may be wrong: "
-    "choose with @task(positional=True) or @task(positional=False)"
+_CHOOSE: Final = "choose with @task(positional=True) or @task(positional=False)"
+_MIXED_WARNING: Final = (
+    "its decorators read both positional and named arguments, and get some by name, so its result may be wrong: "
+    f"{_CHOOSE}"
 )
-KEYWORDS_WARNING: Final = (
+_KEYWORDS_WARNING: Final = (
     "its decorator reads positional arguments, but this call has only named ones, so its result may be wrong: "
     "pass them by position with @task(positional=True), or confirm the names with @task(positional=False)"
 )
-UNNAMED_WARNING: Final = (
+_UNNAMED_WARNING: Final = (
     "its decorator reads positional arguments, but this job has named ones, so its result may be wrong: "
     "use functools.wraps in the decorator, or confirm the names with @task(positional=False)"
 )
@@ -36,316 +33,126 @@ UNNAMED_WARNING: Final = (
 class Parameters:
     """The parameters that the caller of a function sees, without the first `skip` of them.
 
-    `positional` is the option of `@task`, which overrides what the code of the wrappers suggests.
+    `positional` is the option of `@task`, which overrides what the code of the wrappers suggests. `task_name` is empty
+    for a function that has no such option, and whose calls are therefore never refused.
     """
 
-    def __init__(self, function: Callable[..., Any], skip: int = 0, positional: bool | None = None) -> None:
+    def __init__(
+        self, function: Callable[..., Any], skip: int = 0, positional: bool | None = None, task_name: str = ""
+    ) -> None:
         """Read the parameters of a function, and decide which arguments its wrappers need by position."""
-        self._wrappers: list[WrapperCode] = []
-        self.is_wrapped = False
-        self.converted: set[str] = set()  # The arguments that a wrapper may turn into the annotated type.
-        self.all = _without_first(self._read_parameters(function), skip)
+        wrapping = read_wrappers(function)
+        self._task_name = task_name
+        self.is_wrapped = wrapping.is_wrapped
+        self.converted = wrapping.converted  # The arguments that a wrapper may turn into the annotated type.
+        # Whether `f(1)` and `f(x=1)` may have different results.
+        self.sees_form = wrapping.sees_form or bool(wrapping.keys and positional)
+
+        self.all = without_first(wrapping.parameters, skip)
         if positional is not None and self.is_wrapped:
             # With an explicit `positional`, a decorator may supply any argument.
             self.all = [
-                _make_optional(parameter) if parameter.default is parameter.empty else parameter
+                make_optional(parameter) if parameter.default is parameter.empty else parameter
                 for parameter in self.all
             ]
+        self.positional = [parameter for parameter in self.all if parameter.kind in BY_POSITION]
 
-        self.positional = [parameter for parameter in self.all if parameter.kind in _BY_POSITION]
-        args_name, kwargs_name = _find_starred_names(self.all)
         # The key of the values of `*args` in a job's body. With `**kwargs`, the bare name could also be a keyword.
+        args_name, kwargs_name = find_starred_names(self.all)
         self.args_key = f"*{args_name}" if args_name and kwargs_name else args_name
         # Whether all arguments can simply be passed by name.
-        self.takes_names = not (
-            self.is_wrapped or args_name or any(parameter.kind is parameter.POSITIONAL_ONLY for parameter in self.all)
-        )
+        has_positional_only = any(parameter.kind is parameter.POSITIONAL_ONLY for parameter in self.all)
+        self.takes_names = not (self.is_wrapped or args_name or has_positional_only)
 
-        # Combine what the wrappers need, unless the option `positional` decides.
-        wrappers = self._wrappers if positional is None else []
-        self._needs_positions = positional or any(wrapper.needs_positions for wrapper in wrappers)
-        self._is_unclear = any(wrapper.needs_positions and wrapper.needs_names for wrapper in wrappers)
-        # Whether `f(1)` and `f(x=1)` may have different results.
-        self.sees_form = any(wrapper.sees_form or (wrapper.keys and positional) for wrapper in self._wrappers)
-        # Whether passing by position rests only on the reading of the wrappers' code, so that `split` may warn.
-        self.guesses_positions = self._needs_positions and positional is None
+        if positional is not None:  # The option replaces what was read from the wrappers.
+            wrapping = wrapping._replace(
+                needs_positions=positional, needs_names=not positional, keys=set(), is_unclear=False
+            )
+        self._wrapping = wrapping
+        # Whether passing by position rests only on the reading of the wrappers' code, so that `split` may object.
+        self.guesses_positions = wrapping.needs_positions and positional is None
 
-        needs_names = positional is False or any(
-            wrapper.needs_names and not wrapper.needs_positions for wrapper in wrappers
-        )
-        keys = {key for wrapper in wrappers for key in wrapper.keys}
         # The arguments from this index on are passed by name, because a wrapper looks for one of them in `kwargs`.
-        self._positional_limit = next(
-            (index for index, parameter in enumerate(self.positional) if needs_names or parameter.name in keys),
-            len(self.positional),
-        )
+        self._positional_limit = len(self.positional)
+        for index, parameter in enumerate(self.positional):
+            if wrapping.needs_names or parameter.name in wrapping.keys:
+                self._positional_limit = index
+                break
 
     def split(self, arguments: Mapping[str, Any], count: Any = None) -> tuple[list[Any], dict[str, Any], str]:
         """Return the positional and the keyword arguments of a call, and a warning or "".
 
         `arguments` has all arguments by name. `count` is the number of arguments that the submitter gave by position,
-        if the job says so.
+        if the job says so. Raises InvalidArgument if it does not, and the wrappers leave the right form open.
         """
         named = dict(arguments)
-        values = []
         star_args = named.pop(self.args_key, ()) if self.args_key else ()
-        # Positions start at 1, so a position is also the number of arguments up to that parameter.
-        given_positions = [position for position, parameter in enumerate(self.positional, 1) if parameter.name in named]
+
+        # A count of 0 matters only if it contradicts a guess. Otherwise the wrappers or the option decide.
+        is_written = type(count) is int and (count != 0 or self.guesses_positions)
+        if not is_written:
+            prefers_positions = self._wrapping.needs_positions and not self._wrapping.is_unclear
+            count = len(self.positional) if prefers_positions else 0
 
         # Find how many arguments should be passed by position, and how many must be, because they are positional-only.
-        # Without a useful `count` from the job, pass all by position if the wrappers clearly need that, and else none.
-        if type(count) is not int or not (count or self.guesses_positions):
-            count = len(self.positional) if self._needs_positions and not self._is_unclear else 0
-        preferred_count = max((position for position in given_positions if position <= count), default=0)
-        required_count = max(
-            (
-                position
-                for position in given_positions
-                if self.positional[position - 1].kind is Parameter.POSITIONAL_ONLY
-            ),
-            default=0,
-        )
+        preferred_count = required_count = 0
+        for position, parameter in enumerate(self.positional, 1):
+            if parameter.name in named and position <= count:
+                preferred_count = position
+            if parameter.name in named and parameter.kind is Parameter.POSITIONAL_ONLY:
+                required_count = position
 
         # Move these arguments from `named` to `values`. Before `*args`, all parameters must be passed by position.
+        values = []
         limit = None if star_args else max(required_count, min(preferred_count, self._positional_limit))
         for parameter in self.positional[:limit]:
-            # Stop at a gap that no real default can fill.
-            if parameter.name not in named and (parameter.default is _SUPPLIED or parameter.default is parameter.empty):
+            has_real_default = parameter.default is not SUPPLIED and parameter.default is not parameter.empty
+            if parameter.name not in named and not has_real_default:  # Nothing can fill this gap.
                 break
             values.append(named.pop(parameter.name, parameter.default))
 
-        # Warn if the guess about what the wrappers need may be wrong.
-        warning = ""
-        if self.guesses_positions:
-            if len(values) < preferred_count or (self._is_unclear and given_positions):
-                warning = UNCLEAR_WARNING
-            elif given_positions and not values:
-                warning = KEYWORDS_WARNING
-            elif self.args_key and named and not (self.positional or star_args):
-                warning = UNNAMED_WARNING
-        return [*values, *star_args], named, warning
+        args = [*values, *star_args]
+        if not self.guesses_positions:
+            return args, named, ""
+        if self._task_name and not is_written:
+            self._check_form(args, named)
+        if len(values) < preferred_count:
+            return args, named, _MIXED_WARNING
+        return args, named, self._choose_warning(args, named)
 
-    def _read_parameters(self, function: Any) -> list[Parameter]:
-        """Return the parameters of a callable, and record what its wrappers need."""
-        inner = inner_of(function)  # The callable that a wrapper, a bound method or a `partial` calls.
-        body = body_of(function)  # The Python function that runs first, or None if it is compiled.
-        if inner is None:  # This is the innermost function.
-            parameters = [*signature_of(function).parameters.values()]
-            if body is not None:
-                self._record_undeclared_wrapper(function, body, parameters)
-            return parameters
-
-        try:
-            parameters = self._read_parameters(inner)
-            inherited = signature_of(inner)
-        except ValueError:  # A compiled function has no signature, but its wrapper may declare one.
-            return [*signature_of(function).parameters.values()]
-
-        # A bound method or a `partial` removes the parameters that it has bound.
-        if type(function) is MethodType or isinstance(function, partial):
-            if not self.is_wrapped:
-                return [*signature_of(function).parameters.values()]
-            if isinstance(function, partial):
-                return _bind_keywords(_without_first(parameters, len(function.args)), function.keywords)
-            return _without_first(parameters, 1)
-
-        # This is a decorator's wrapper. If it declares a signature of its own, that signature wins.
-        self.is_wrapped = True
-        parameters = parameters if body is None else self._read_through_wrapper(function, body, inner, parameters)
-        declared = signature_of(function) if hasattr(function, "__signature__") else inherited
-        if _summarize_signature(declared) == _summarize_signature(inherited):
-            return parameters
-        return [*declared.parameters.values()]
-
-    def _record_undeclared_wrapper(self, function: Any, body: FunctionType, parameters: list[Parameter]) -> None:
-        """Add a callable to `_wrappers` if it passes on its `*args` like a wrapper that lacks `functools.wraps`."""
-        args, kwargs = _find_starred_names(parameters)
-        is_object = body is not function
-        # A wrapper keeps the wrapped function in its closure, or in an attribute if it is an object.
-        if args and (body.__closure__ or is_object):
-            # An object's `body` is its `__call__`, whose first variable is `self`.
-            attributes = {body.__code__.co_varnames[0]: function} if is_object else {}
-            code = WrapperCode(body, args, kwargs, inner=None, attributes=attributes)
-            if code.forwards:
-                self._wrappers.append(code)
-
-    def _read_through_wrapper(
-        self, wrapper: Any, body: Any, inner: Any, parameters: list[Parameter]
-    ) -> list[Parameter]:
-        """Return the parameters of a wrapper whose wrapped function has the parameters `parameters`.
-
-        `body` is the Python function that runs when `wrapper` is called, and `inner` is the wrapped function. This
-        method also appends the analysis of `body` to `_wrappers`, and adds the arguments that it may convert to
-        `converted`.
-        """
-        wrapper_parameters = _read_own_parameters(body)
-
-        # Find the variables that hold the call's `args` and `kwargs`, and the values that the wrapper's code can refer
-        # to.
-        attributes = getattr(wrapper, "__dict__", {})
-        args, kwargs = _find_starred_names(wrapper_parameters)
-        if body is type(wrapper).__call__:  # The wrapper is an object, which `__call__` gets as `self`.
-            attributes = {**attributes, wrapper_parameters[0].name: wrapper}
-            wrapper_parameters = _without_first(wrapper_parameters, 1)
-        elif body is not wrapper:  # `wrapt` calls wrapper(wrapped, instance, args, kwargs).
-            if len(wrapper_parameters) < 4:
-                return parameters
-            attributes = {wrapper_parameters[0].name: inner}
-            args = wrapper_parameters[2].name
-            kwargs = wrapper_parameters[3].name
-            wrapper_parameters = []
-
-        code = WrapperCode(body, args, kwargs, inner, attributes)
-        self._record_wrapper(code, wrapper, body, has_args=args is not None)
-
-        # `declared` has the parameters that the wrapper names itself. It may convert those that it does not pass on.
-        annotations = {parameter.name: parameter.annotation for parameter in parameters}
-        declared = {
-            p.name: p.replace(annotation=annotations.get(p.name, p.empty))
-            for p in wrapper_parameters
-            if p.kind not in _STARRED
-        }
-        if library_of(body) == "pydantic":
-            self.converted.update(annotations)
-        elif code.passed is not None:
-            self.converted |= declared.keys() - code.passed
-        return _merge_parameters(parameters, declared, code, args, kwargs)
-
-    def _record_wrapper(self, code: WrapperCode, wrapper: Any, body: FunctionType, has_args: bool) -> None:
-        """Add the analysis `code` of a wrapper to `_wrappers`, corrected for known libraries and a missing `*args`."""
-        if body.__globals__.get("__name__") in ("unittest.mock", "mock.mock"):
-            # `patch` appends a mock to `args` for each patch that was given no replacement, except in `patch.multiple`.
-            patches = getattr(wrapper, "patchings", ())
-            code.needs_positions = any(
-                patch.new is body.__globals__["DEFAULT"] and not patch.attribute_name for patch in patches
+    def _check_form(self, args: list[Any], named: Mapping[str, Any]) -> None:
+        """Raise InvalidArgument if the form that was chosen for a job with only names may give a wrong result."""
+        if self._lacks_parameter_names(args, named):
+            raise InvalidArgument(
+                f"a decorator of {self._task_name} may read positional arguments, but this job has only named ones",
+                "use functools.wraps in the decorator, or confirm the names with @task(positional=False)",
             )
-        if library_of(body) == "decorator" and not inspect.getclosurevars(body).nonlocals.get("kwsyntax"):
-            # Without its option `kwsyntax`, this library gives every call the same form, so no wrapper needs anything.
-            self._wrappers = []
-            code.needs_positions = code.needs_names = code.sees_form = False
-        if not has_args:  # The wrappers further in get the same call, however this wrapper gets its arguments.
-            self._wrappers = []
-            code.needs_positions = False
-            code.needs_names = True
-        self._wrappers.append(code)
+        # Some wrapper needs positions here, so one that needs names contradicts it.
+        is_undecided = self._wrapping.is_unclear or self._wrapping.needs_names
+        if is_undecided and self._could_be_positional(named):
+            raise InvalidArgument(
+                f"cannot tell whether the decorators of {self._task_name} need this job's arguments by position or by "
+                "name",
+                _CHOOSE,
+            )
 
+    def _choose_warning(self, args: list[Any], named: Mapping[str, Any]) -> str:
+        """Return a warning if a wrapper that clearly reads positional arguments gets none, or else ""."""
+        if self._wrapping.is_unclear:  # The call is as the submitter wrote it, and nothing is known against that.
+            return ""
+        if self._lacks_parameter_names(args, named):
+            return _UNNAMED_WARNING
+        if not args and self._could_be_positional(named):
+            return _KEYWORDS_WARNING
+        return ""
 
-def _read_own_parameters(body: FunctionType) -> list[Parameter]:
-    """Return the parameters in a function's own definition, even if it imitates the signature of another function."""
-    # A copy has none of the attributes, such as `__wrapped__`, that `inspect.signature` would follow.
-    bare_copy = type(body)(body.__code__, {}, None, body.__defaults__, body.__closure__)
-    bare_copy.__kwdefaults__ = body.__kwdefaults__
-    return [*signature_of(bare_copy).parameters.values()]
+    def _could_be_positional(self, named: Mapping[str, Any]) -> bool:
+        """Return whether the function would also accept one of these keyword arguments by position."""
+        return any(
+            parameter.name in named and parameter.kind is Parameter.POSITIONAL_OR_KEYWORD
+            for parameter in self.positional
+        )
 
-
-def _bind_keywords(parameters: list[Parameter], keywords: Mapping[str, Any]) -> list[Parameter]:
-    """Return the parameters as they are after a `partial` has bound `keywords`.
-
-    As in `inspect.signature`, a bound parameter becomes optional. All parameters from the first bound one on become
-    keyword-only, and `*args` is dropped if it is among them.
-    """
-    first_bound = next(
-        (index for index, parameter in enumerate(parameters) if parameter.name in keywords), len(parameters)
-    )
-    parameters = [_make_optional(parameter) if parameter.name in keywords else parameter for parameter in parameters]
-    return parameters[:first_bound] + [
-        _make_keyword_only(parameter)
-        for parameter in parameters[first_bound:]
-        if parameter.kind is not parameter.VAR_POSITIONAL
-    ]
-
-
-def _merge_parameters(
-    inner: list[Parameter], declared: dict[str, Parameter], code: WrapperCode, args: str | None, kwargs: str | None
-) -> list[Parameter]:
-    """Return the parameters that a wrapper's caller sees, given the `inner` parameters of the wrapped function.
-
-    `declared` has the parameters that the wrapper names itself, and `args` and `kwargs` are the names of its starred
-    ones. The wrapper's keyword-only parameters are added to `code.keys`, since it needs them by name.
-    """
-    inner_names = {p.name for p in inner}
-    # A starred parameter passes on all inner parameters, except those that the wrapper fills in before `*args`.
-    passed_names = {p.name for p in _without_first(inner, code.leading)} if args or kwargs else set()
-    # The wrapper also accepts the keys that it takes from `kwargs` for itself.
-    used_keys = {*filter(None, code.consumed), *(code.keys & inner_names)}
-    extra_names = sorted(used_keys - passed_names - declared.keys())
-
-    # Keep the inner parameters that the wrapper passes on or declares. Those that it may supply become optional.
-    kept = [
-        _make_optional(p) if p.name in code.supplied or (code.adds_unknown and p.default is p.empty) else p
-        for p in inner
-        if p.name in passed_names or p.name in declared
-    ]
-
-    # A wrapper with `**kwargs` alone gets all arguments by name, unless it has a required positional one of its own.
-    positional = [p for p in declared.values() if p.kind in _BY_POSITION]
-    if kwargs and not args and all(p.name in inner_names or p.default is not p.empty for p in positional):
-        declared = {name: _make_keyword_only(p) for name, p in declared.items()}
-    keywords = {name for name, p in declared.items() if p.kind is p.KEYWORD_ONLY}
-    code.keys |= keywords
-    return _append_extra_keywords(_order_parameters(kept, declared, keywords), extra_names, code, kwargs)
-
-
-def _order_parameters(inner: list[Parameter], declared: dict[str, Parameter], keywords: set[str]) -> list[Parameter]:
-    """Return the parameters that a wrapper has `declared`, followed by the other `inner` parameters.
-
-    A parameter in `keywords` keeps its inner place and kind instead, because a job may give an argument by position
-    even if the wrapper accepts it only by name.
-    """
-    kept_in_place = keywords & {p.name for p in inner}
-    ordered = [p for name, p in declared.items() if name not in kept_in_place]
-    for parameter in inner:
-        if parameter.name in kept_in_place:
-            ordered.append(declared[parameter.name].replace(kind=parameter.kind))
-        elif parameter.name not in declared:
-            ordered.append(parameter)
-    return ordered
-
-
-def _append_extra_keywords(
-    parameters: list[Parameter], names: list[str], code: WrapperCode, kwargs: str | None
-) -> list[Parameter]:
-    """Return the parameters in a valid order, with an optional keyword-only one added for each of `names`."""
-    extras = [Parameter(name, Parameter.KEYWORD_ONLY, default=_SUPPLIED) for name in names if _is_name(name)]
-    # If the wrapper removes a key that is computed or is no valid name, only `**kwargs` can stand for that key.
-    _, existing_kwargs = _find_starred_names(parameters)
-    if not all(map(_is_name, code.consumed)) and not existing_kwargs:
-        extras.append(Parameter(kwargs or "kwargs", Parameter.VAR_KEYWORD))
-    # Sort the parameters by kind, but keep the order of all positional ones.
-    return sorted(parameters + extras, key=lambda parameter: max(parameter.kind, Parameter.POSITIONAL_OR_KEYWORD))
-
-
-def signature_of(function: Callable[..., Any], follow_wrapped: bool = True) -> inspect.Signature:
-    """Return the signature of a function, or of an object that a decorator has put in its place."""
-    # `inspect` mistakes an object with `__get__` for a built-in function.
-    if inspect.ismethoddescriptor(function) and not hasattr(function, "__wrapped__") and (body := body_of(function)):
-        function = function if hasattr(function, "__signature__") else MethodType(body, function)
-    return read_signature(function, follow_wrapped)
-
-
-def _summarize_signature(signature: inspect.Signature) -> list[tuple[str, bool]]:
-    return [(name, parameter.default is parameter.empty) for name, parameter in signature.parameters.items()]
-
-
-def _find_starred_names(parameters: Sequence[Parameter]) -> tuple[str | None, str | None]:
-    """Return the names of the parameters `*args` and `**kwargs`."""
-    names = {parameter.kind: parameter.name for parameter in parameters}
-    return names.get(Parameter.VAR_POSITIONAL), names.get(Parameter.VAR_KEYWORD)
-
-
-def _without_first(parameters: Sequence[Parameter], count: int) -> list[Parameter]:
-    return [
-        parameter for index, parameter in enumerate(parameters) if index >= count or parameter.kind not in _BY_POSITION
-    ]
-
-
-def _make_optional(parameter: Parameter) -> Parameter:
-    return parameter if parameter.kind in _STARRED else parameter.replace(default=_SUPPLIED)
-
-
-def _make_keyword_only(parameter: Parameter) -> Parameter:
-    return parameter.replace(kind=max(parameter.kind, Parameter.KEYWORD_ONLY))
-
-
-def _is_name(name: str | None) -> bool:
-    return name is not None and name.isidentifier() and not iskeyword(name)
+    def _lacks_parameter_names(self, args: list[Any], named: Mapping[str, Any]) -> bool:
+        """Return whether a call has only keywords, for a wrapper that shows only `*args` and so hides their order."""
+        return not self.is_wrapped and bool(self.args_key and named) and not (self.positional or args)

@@ -14,8 +14,7 @@ from ...protocol.headers import SET_BY_CLIENTS, TASK
 from ...protocol.job_needs import NEED_OPTIONS, pack_needs
 from ...protocol.kinds import Name
 from ...protocol.queue_options import pack_options
-from .parameters import signature_of
-from .wrapper_code import is_generator
+from .callables import is_generator, signature_of
 
 QUEUE: Final = Name()
 # The highest `concurrency` that a task may have. A pool holds at most four times this many jobs.

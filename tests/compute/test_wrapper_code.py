@@ -1,11 +1,12 @@
 """The analysis of a wrapper's code finds the form in which the wrapper needs its arguments."""
 
+import pickle
 from functools import partial
 from inspect import signature
 
 import pytest
 
-from penstock.compute.tasks.wrapper_code import WrapperCode
+from penstock.compute.tasks.wrappers.bytecode import WrapperCode
 
 SEEN = {}
 
@@ -48,3 +49,11 @@ def test_a_wrapper_needs_the_variables_that_it_may_read(wrapper, needs_positions
 def test_a_wrapper_that_tests_kwargs_sees_the_form_of_a_call():
     assert analyze(lambda *a, **k: None if k else inner(*a, **k)).sees_form
     assert not analyze(lambda *a, **k: inner(*a, **k)).sees_form
+
+
+@pytest.mark.parametrize(
+    ("module", "name"), [("wrapper_code", "WrapperCode._follow"), ("wrapper_flow", "Flow"), ("wrapper_flow", "Value")]
+)
+def test_the_names_in_a_decorated_task_of_release_0_9_0_still_load(module, name):
+    reference = f"\x80\x04cpenstock.compute.tasks.{module}\n{name}\n.".encode("latin-1")
+    assert pickle.loads(reference).__qualname__ == name

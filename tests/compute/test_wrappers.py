@@ -5,9 +5,12 @@ from decimal import Decimal
 
 import pytest
 from wrapped_functions import (
+    Keys,
     Later,
     bill,
+    cache_by,
     cache_by_args,
+    cache_by_kwargs,
     called_by_name,
     called_by_position,
     direct,
@@ -21,8 +24,9 @@ from wrapped_functions import (
     wrap,
 )
 
-from penstock import InvalidArgument
+from penstock import InvalidArgument, JobFailed
 from penstock.compute.tasks.task import Task
+from penstock.protocol.headers import POSITIONAL
 from penstock.testing.fixtures import broker, client  # noqa: F401
 
 # ruff: noqa: F811
@@ -105,7 +109,7 @@ def test_a_wrapper_without_wraps_gets_positions_and_warns_about_names(client, re
 
 
 @pytest.mark.parametrize(("positional", "seen"), [(None, [0, 7]), (False, [0, 7]), (True, [1, None])])
-def test_an_unclear_wrapper_causes_a_warning_until_the_task_decides(client, results, caplog, positional, seen):
+def test_a_wrapper_that_reads_args_and_a_key_warns_until_the_task_decides(client, results, caplog, positional, seen):
     task = task_of(wrap(lambda f: lambda *a, **k: [len(a), k.get("customer")]), positional=positional)
     jobs = task.submit(client, 7), task.submit(client, 7), client.submit("wrapped", {"customer": 7})
     assert results(task, *jobs) == [seen] * 3
@@ -114,10 +118,53 @@ def test_an_unclear_wrapper_causes_a_warning_until_the_task_decides(client, resu
 
 
 @pytest.mark.parametrize("name", unclear())
-@pytest.mark.parametrize("call", [([1], {}), ([], {"customer": 1})])
-def test_arguments_that_escape_cause_a_warning(caplog, name, call):
-    task_of(wrap(unclear()[name]))._prepare(*call)
-    assert "cannot tell" in caplog.text
+def test_an_unclear_wrapper_gets_written_calls_as_they_are(caplog, name):
+    task = task_of(wrap(unclear()[name]))
+    for call in ([1], {}), ([], {"customer": 1}), ([1], {"year": 2}):
+        body, headers = task._prepare(*call, is_written=True)
+        assert task._parameters.split(body, headers[POSITIONAL]) == (*call, "")
+    assert caplog.text == ""
+
+
+@pytest.mark.parametrize("name", unclear())
+def test_an_unclear_wrapper_refuses_a_job_with_only_names(name):
+    with pytest.raises(InvalidArgument, match="cannot tell whether the decorators of wrapped") as refusal:
+        task_of(wrap(unclear()[name]))._prepare([], {"customer": 1})
+    assert "@task(positional=True) or @task(positional=False)" in refusal.value.hint
+
+
+@pytest.mark.parametrize(
+    "make",
+    [
+        lambda f: wrap(cache_by(lambda *a, **k: Keys(a, k).args), f),
+        lambda f: wrap(cache_by_args, wrap(cache_by_kwargs, f)),
+        cache_by_args,
+    ],
+    ids=["unclear", "contradicting", "without wraps"],
+)
+def test_a_job_that_could_get_the_result_of_another_never_runs(broker, client, make):
+    calls = []
+    task = task_of(make(lambda customer: calls.append(customer)))
+    with pytest.raises(InvalidArgument, match="decorator"):
+        task.submit_many(client, [{"customer": 1}, {"customer": 2}])
+
+    client.create_queue("wrapped")
+    job = client.submit("wrapped", {"customer": 1})
+    broker.run_tasks("wrapped", task)
+    with pytest.raises(JobFailed, match=r"@task\(positional=False\)"):
+        job.result(30)
+    assert calls == []
+
+
+@pytest.mark.parametrize(("positional", "seen"), [(True, (1,)), (False, ())])
+def test_the_option_decides_for_an_unclear_wrapper(client, results, positional, seen):
+    task = task_of(wrap(unclear()["object"]), positional=positional)
+    assert results(task, *task.submit_many(client, [{"customer": 1}])) == [[seen, report(1)]]
+
+
+def test_an_unclear_wrapper_accepts_a_job_that_has_only_one_possible_form(client, results):
+    task = task_of(wrap(unclear()["object"], lambda first, /, *, last: first + last))
+    assert results(task, *task.submit_many(client, [{"first": 1, "last": 2}])) == [[(1,), 3]]
 
 
 @pytest.mark.parametrize(("positional", "seen"), [(None, [0, 1]), (False, [0, 0]), (True, [1, 1])])

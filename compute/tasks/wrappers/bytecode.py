@@ -15,11 +15,10 @@ import inspect
 import sys
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
-from functools import partial
-from types import CodeType, FunctionType, MethodType
+from types import CodeType, FunctionType
 from typing import Any, Final
 
-from .wrapper_flow import ARGS, BOTH, KWARGS, STAR_CALL, Flow, Step, Value, merge_values
+from .flow import ARGS, BOTH, KWARGS, STAR_CALL, Flow, Step, Value, merge_values
 
 _IGNORED: Final = ("EXTENDED_ARG", "TO_BOOL", "NOP", "NOT_TAKEN", "MAKE_CELL", "COPY_FREE_VARS")
 _LOADS: Final = ("LOAD_FAST", "LOAD_DEREF", "LOAD_GLOBAL")
@@ -28,41 +27,6 @@ _NEWEST_PYTHON: Final = 3, 15  # The newest Python whose instructions have been 
 _SYNTHETIC_OPS: Final = BOTH | {"", "VALUE", "ATTRIBUTE", "STORE", "REBIND", "CELL", "BINARY_SUBSCR"}
 _OTHER_VALUE: Final = Step("VALUE", effect=1)  # It loads a value that holds neither variable.
 _DEPTH_MAX: Final = 4  # How many calls deep the helpers of a wrapper are followed.
-_COLLECTING: Final = frozenset({"list", "tuple", "set", "dict", "sorted", "sum", "join"})
-_RUN_A_LOOP: Final = frozenset({"run", "run_until_complete", "run_until_future", "async_to_sync"})
-
-
-def inner_of(function: Any) -> Any:
-    """Return the callable that a wrapper, a bound method or a partial function calls, or None."""
-    if type(function) is MethodType:
-        return function.__func__
-    if type(function).__name__ == "AsyncToSync":  # asgiref sets no `__wrapped__`.
-        return getattr(function, "awaitable", None)
-    return function.func if isinstance(function, partial) else getattr(function, "__wrapped__", None)
-
-
-def body_of(wrapper: Any) -> FunctionType | None:
-    """Return the Python function that runs when `wrapper` is called, or None if it is compiled."""
-    candidates = wrapper, getattr(wrapper, "_self_wrapper", None), type(wrapper).__call__  # The second is for `wrapt`.
-    return next((candidate for candidate in candidates if type(candidate) is FunctionType), None)
-
-
-def is_async(function: Any) -> bool:
-    """Return whether a call returns a coroutine, which it does not if a wrapper runs an event loop of its own."""
-    body = body_of(function)
-    inner = inner_of(function)
-    if inspect.iscoroutinefunction(body) or inspect.iscoroutinefunction(function):
-        return True
-    return inner is not None and not (body and _RUN_A_LOOP & {*body.__code__.co_names}) and is_async(inner)
-
-
-def is_generator(function: Any) -> bool:
-    """Return whether a call returns a generator, which it does not if a wrapper collects the items."""
-    body = body_of(function)
-    inner = inner_of(function)
-    if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
-        return True
-    return inner is not None and not (body and _COLLECTING & {*body.__code__.co_names}) and is_generator(inner)
 
 
 class WrapperCode:
@@ -90,7 +54,7 @@ class WrapperCode:
 
         self._inner = inner
         self._depth = depth
-        self._flow = flow = Flow(body, inner, self._follow_helper)
+        self._flow = flow = Flow(body, inner, self._follow)
 
         # Translate the bytecode into steps, and handle the simple uses of the variables.
         roles = {args: "ARGS", kwargs: "KWARGS"}
@@ -173,11 +137,13 @@ class WrapperCode:
         # A truth test can make `f(1)` and `f(x=1)` behave differently.
         flow.makes_key |= bool(tested_variables)
 
-    def _follow_helper(self, helper: FunctionType, arguments: Sequence[Value], is_spread: bool) -> Value | None:
+    def _follow(self, helper: FunctionType, arguments: Sequence[Value], is_spread: bool) -> Value | None:
         """Analyze a helper that gets both variables, and add its findings to the findings of this wrapper.
 
         `is_spread` means that the helper is called with `*args` and `**kwargs`, instead of getting the variables as two
         ordinary arguments. Return the helper's result, or None if the helper cannot be followed.
+
+        Tasks that release 0.9.0 has pickled name this method.
         """
         # Find out which parameters of the helper receive the variables. `names` maps ARGS and KWARGS to their names.
         parameters = inspect.getargs(helper.__code__)
