@@ -37,6 +37,7 @@ from ..capture.code.surroundings import warn_of_unsent_variables
 from ..capture.state.evaluators import EvaluatorSearch
 from ..capture.state.ranks import check_mpi_call
 from ..capture.state.sending import StateSender
+from ..capture.state.unrepeated import check_configuration
 from ..client.code.function_jobs import function_job, make_pickling_error
 from ..client.code.program import BundleSettings, Program, may_take_code
 from ..client.connection.connection import Connection
@@ -87,6 +88,7 @@ class CallOptions(NamedTuple):
     namespace: str = ""
     writes_mapped: bool = False
     setup: str = ""  # the digest of the commands that prepare the nodes of a cluster
+    recipient: str = "the executor"  # what the user passes `initializer` to, for messages
 
 
 class Prepared(NamedTuple):
@@ -144,6 +146,9 @@ class CallMaker:
         # The roots of the latest MPI call, and the number of notebook cells before it.
         self._last_mpi_check: object = None
         self.state = StateSender(self._store_state_part, self._wishes.sends_state, self._wishes.inherited)
+        # The identities of the roots that have passed `_check_configuration` since this search of the state.
+        self._checked_roots: set[object] = set()
+        self._checked_search = -1
         self._evaluators = EvaluatorSearch()  # finds out whether a function may evaluate type annotations
 
         # The findings of the latest call, the time until which its header may be used again, and that header.
@@ -244,6 +249,8 @@ class CallMaker:
                     if header:
                         wrapped = getattr(function, "func", function)
                         self.state.update({id(wrapped): wrapped})
+                        if self._checked_search != self.state.search_count or id(wrapped) not in self._checked_roots:
+                            self._check_configuration({id(wrapped): wrapped})
 
                 # Check a call that may run on several MPI ranks, with the roots of both its arguments and its function.
                 if spec.uses_mpi and spec.options.get("ranks") != 1:
@@ -281,6 +288,25 @@ class CallMaker:
                 self._dump(function, findings := self._new_findings(), None)
                 self._copies_generator = findings.copies_generator
                 self._check_ranks(spec, findings.roots)
+
+    def _check_configuration(self, roots: Mapping[object, Any]) -> None:
+        """Raise InvalidArgument or warn if the workers would lack a setting that the script has given a library.
+
+        Roots that pass are checked again only after the next search of the state.
+        """
+        options = self.options
+        initializer_roots = self._initializer_findings.roots if self._initializer_findings else {}
+        # With an initializer, the user has said how workers are configured. A call by name may run in the pool's own
+        # modules, whose configuration is unknown here, and such a pool accepts no initializer.
+        may_refuse = options.is_pickled and options.initializer is None
+        check_configuration(
+            [*roots.values(), *initializer_roots.values()], self._wishes.sends_state, may_refuse, options.recipient
+        )
+
+        if self._checked_search != self.state.search_count:
+            self._checked_search = self.state.search_count
+            self._checked_roots = set()
+        self._checked_roots.update(roots)
 
     def _check_ranks(self, spec: JobSpec, roots: Mapping[object, Any]) -> None:
         """Raise InvalidArgument or warn if an MPI call would behave differently on its ranks than under `mpiexec`.
@@ -348,10 +374,9 @@ class CallMaker:
                 return None
 
             # Send the state that the function and the initializer can reach once, for all calls of the `map`.
-            self.state.update(
-                findings.roots | (self._initializer_findings.roots if self._initializer_findings else {}),
-                is_forced=True,
-            )
+            initializer_roots = self._initializer_findings.roots if self._initializer_findings else {}
+            self.state.update(findings.roots | initializer_roots, is_forced=True)
+            self._check_configuration(findings.roots)
             return Prepared(pickled, self._values.pack(pickled, used_values, at_once=True), findings, used_values)
 
     def sources(self, names: Collection[str]) -> Sources:
@@ -365,7 +390,11 @@ class CallMaker:
         with self._lock:
             if self.options.wishes is None or self.program.is_refused:
                 return {}, frozenset()
-            return self.state.parts_of([function, *filter(None, [self.options.initializer])], mark)
+            parts = self.state.parts_of([function, *filter(None, [self.options.initializer])], mark)
+            # A stored result must not answer a call that would be refused.
+            if self._checked_search != self.state.search_count or mark not in self._checked_roots:
+                self._check_configuration({mark: function})
+            return parts
 
     def renew_workers(self) -> None:
         """Make later calls run in new worker processes."""
@@ -538,6 +567,8 @@ class CallMaker:
         self._copies_generator = findings.copies_generator
         if roots or not is_map_call:
             self.state.update(roots)
+            if self._checked_search != self.state.search_count or not roots.keys() <= self._checked_roots:
+                self._check_configuration(roots | (prepared.findings.roots if prepared else {}))
         if prepared is not None and prepared.used:
             self._values.hold(prepared.used)
             used_values += prepared.used

@@ -5,7 +5,7 @@
 
 joblib has no entry points for backends, so your program must import this module.
 
-- `parallel_config` also takes `endpoint`, `queue`, and job options such as `priority=9`.
+- `parallel_config` also takes `endpoint`, `queue`, `initializer`, and job options such as `priority=9`.
 - The default `n_jobs=-1` means all ranks of the running pools. If more pools will start during the call, pass a larger
   `n_jobs`. `n_jobs=1` runs the calls in the program itself.
 - With `temp_folder="/scratch"`, arrays above `max_nbytes` (1 MB) are written to that directory instead of the broker.

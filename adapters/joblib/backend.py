@@ -49,7 +49,9 @@ class PenstockBackend(AutoBatchingMixin, ParallelBackendBase):
             submitter = submitter_of(self._open_executor)
             # Share one namespace, so that the workers' caches stay warm from one `Parallel` to the next, and let calls
             # write to a `numpy.memmap`. joblib's default backend, loky, behaves the same way.
-            submitter.options = submitter.options._replace(namespace=f"{NAMESPACE}{os.getpid()}", writes_mapped=True)
+            submitter.options = submitter.options._replace(
+                namespace=f"{NAMESPACE}{os.getpid()}", writes_mapped=True, recipient="joblib.parallel_config"
+            )
         return self._open_executor
 
     def effective_n_jobs(self, n_jobs: int | None) -> int:

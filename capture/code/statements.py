@@ -24,7 +24,7 @@ Key = tuple[str, ...]  # the name of a module, followed by the attributes or ite
 MISSING: Final[Any] = object()
 # Objects of these types are pickled by name, or their identity does not matter.
 WITHOUT_HOME: Final = (*ATOMS, tuple, frozenset, range, type, ModuleType, FunctionType, BuiltinFunctionType)
-# Programs rely on this list, so it stays. Do not extend it: `state/unrepeated.py` warns of what it misses.
+# Programs rely on this list, so it stays. Do not extend it: `state/unrepeated.py` deals with what it misses.
 SETTER: Final = re.compile(
     r"(set(?!p$|attr$)|enable|disable|add_)\w*|\w*(register|seed)\w*|use|update|configure|define|install"
     r"|listen(s_for)?|receiver|connect|add|remove|append|extend"
@@ -289,14 +289,19 @@ def _current_line() -> int:
 
 
 @lru_cache(maxsize=10_000)
+def parse_cell(text: str | bytes) -> ast.Module:
+    """Return the syntax tree of the script or of a cell. All callers get the same nodes."""
+    try:
+        return ast.parse(text)
+    except SyntaxError, ValueError:  # A cell with a mistake has not run.
+        return ast.Module([], [])
+
+
+@lru_cache(maxsize=10_000)
 def _parse_facts(text: str | bytes) -> _Facts:
     """Parse the script or one cell, and return its imports, assignments, calls, setter calls and aliases."""
     facts = _Facts([], [], [], [], [], {})
-    try:
-        tree = ast.parse(text)
-    except SyntaxError, ValueError:  # A cell with a mistake has not run.
-        return facts
-
+    tree = parse_cell(text)
     certain_ids = _find_certain_statements(tree)
     _add_imports(facts, tree)
     _add_setters_and_aliases(facts, tree, certain_ids)

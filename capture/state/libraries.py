@@ -63,7 +63,7 @@ def list_changes() -> Iterator[Change]:
             text = f"the call of {ast.unparse(call.node.func)}" + (f" in line {line_number}" if line_number else "")
             yield Change(CALL, text, key, arguments_of(call) or MISSING)
         elif is_own_module(key[0]) and type(function := value_at(key)) is FunctionType:
-            yield from _find_library_setters(function)
+            yield from find_library_setters(function)
 
     for key in list_assigned_keys():
         # Turn the key into the name that the user would write, such as `config().level`.
@@ -78,7 +78,7 @@ def list_changes() -> Iterator[Change]:
         yield Change(SETTING, name, (SETTINGS[name].module,), value)
 
 
-def _find_library_setters(function: FunctionType) -> Iterator[Change]:
+def find_library_setters(function: FunctionType) -> Iterator[Change]:
     """Yield a change for each setter of a library that one of the user's own setters calls, with unknown arguments."""
     # Look for expressions such as `module.attribute.setter` in the function's code.
     for global_name, *attributes in sorted(uses_of(function.__code__).dotted):

@@ -1,26 +1,27 @@
-"""Warns of the script's statements that may configure a library, and that workers do not repeat.
+"""Refuses a call if the script has configured one of its libraries in a way that workers do not repeat.
 
-The search covers the functions that the script is running now. It never affects a fingerprint. A *key* is the name of a
-module, followed by the attributes that lead to a function. A *setter* is a function whose name matches SETTER.
+`check_configuration` is the entry point. It never affects a fingerprint. A *setter* is a function whose name matches
+SETTER. Only a setter leads to a refusal. Any other call that may configure a library gets a warning, because it looks
+like a harmless call. A *key* is the name of a module, followed by the attributes that lead to a function.
 """
 
 import ast
 import os
 import re
 import sys
-import threading
-from collections.abc import Collection, Iterator
-from functools import lru_cache
+from collections.abc import Iterable, Iterator
 from types import BuiltinFunctionType, FunctionType, ModuleType
-from typing import Final
+from typing import Any, Final, NamedTuple
 
+from ...common.errors import InvalidArgument
 from ...common.warnings import warn
-from ...sources.modules import attributes_of
 from ..code.constants import ATOMS
-from ..code.statements import SETTER, Key, key_of, script_texts, split_dotted_name, top_level, value_at
-from ..objects.contents import is_own_module
-from .libraries import is_covered
-from .settings import SETTINGS
+from ..code.executed_calls import ExecutedCall, list_executed_calls
+from ..code.statements import CALLED, SETTER, Key, arguments_of, key_of, setter_calls, split_dotted_name, value_at
+from ..objects.contents import Contents, is_own_module
+from .libraries import find_library_setters, is_covered
+from .reach import Reach
+from .settings import NOT_REPEATED, SETTINGS
 
 # These modules and functions act on the world outside the process, or only on the script's own flow of control.
 _IGNORED_PACKAGES: Final = frozenset({
@@ -28,97 +29,166 @@ _IGNORED_PACKAGES: Final = frozenset({
     "_pytest", "pytest", "seaborn", "shutil", "subprocess", "time", "traceback",
 })  # fmt: skip
 _OUTPUT: Final = re.compile(r"(im)?(save|write|dump|show|p?print|s?echo)")
+# Workers are meant to have their own seeds and numbers of threads. They get the other two as parts of SETTINGS.
+_NEEDLESS: Final = re.compile(r".*(seed|[tT]hreads).*|seterr|set_float32_matmul_precision")
 _IMPORTED: Final = (ModuleType, type, FunctionType, BuiltinFunctionType)
-_warned: Final[set[str]] = set()
+_warned_packages: Final[set[str]] = set()
 
 
-def warn_of_statements(repeated: Collection[str]) -> None:
-    """Warn about the script's calls that may configure a library, once for each library.
+class _Statement(NamedTuple):
+    """A statement of the script that may configure a library, and that workers do not repeat."""
 
-    `repeated` has the names that the calls and their initializer use. A function with such a name causes no warning.
+    key: Key  # the library's function
+    call: ExecutedCall  # the script's call of that function, or of one of the user's setters that calls it
+    decorated: str = ""  # the name of the function or class, if the call makes a decorator for it
+
+    @property
+    def package(self) -> str:
+        return _package_of(self.key[0])
+
+    @property
+    def names(self) -> set[str]:
+        """The name of the library's function, and the name under which the script calls it."""
+        return {self.key[-1], split_dotted_name(self.call.node.func)[-1]}
+
+    @property
+    def source(self) -> str:
+        text = ast.unparse(self.call.node)
+        return f"{text}({self.decorated})" if self.decorated else text
+
+    @property
+    def is_setter(self) -> bool:
+        return bool(SETTER.fullmatch(self.key[-1]))
+
+    @property
+    def description(self) -> str:
+        return f"the call of {ast.unparse(self.call.node.func)} in line {self.call.node.lineno}"
+
+
+def check_configuration(roots: Iterable[Any], sends_state: bool, may_refuse: bool, recipient: str) -> None:
+    """Raise InvalidArgument or warn if the workers would run a call without something that the script has configured.
+
+    `roots` are the functions, classes, modules and keys that the call and the initializer use. Workers repeat the
+    simple setters of the top level only with `sends_state`. Without `may_refuse`, setters only get a warning too.
+    `recipient` names what takes the argument `initializer`.
     """
-    texts = script_texts()
-    main = attributes_of(sys.modules.get("__main__"))
-    # A position is a source text, a function and the line up to which it has run. Earlier cells have run to their end.
-    positions = [(text, "<module>", sys.maxsize) for text in texts[:-1]]
+    statements = [*_find_statements(sends_state)]
+    if not statements:
+        return
 
-    # Add the current position of each of the script's functions on the main thread's stack.
-    frame = sys._current_frames().get(threading.main_thread().ident or 0)
-    while frame is not None:
-        if frame.f_globals is main:
-            positions.append((texts[-1], frame.f_code.co_name, frame.f_lineno or 0))
-        frame = frame.f_back
+    code = [item for root in roots for item in _list_code(root)]
+    reach = Reach(code, homes=(), is_rough=True)
+    libraries = _list_libraries(reach)
+    # The workers make a call themselves if their code has its name, or if that function is the initializer.
+    used_names = reach.names | {item.__name__ for item in code if type(item) is FunctionType}
+    statements = [statement for statement in statements if used_names.isdisjoint(statement.names)]
 
-    for key, call in (statement for position in positions for statement in _find_configuring_calls(*position)):
-        if (package := key[0].partition(".")[0]) not in _warned and key[-1] not in repeated:
-            _warned.add(package)
+    refused = [statement for statement in statements if statement.is_setter and statement.package in libraries]
+    if refused and may_refuse:
+        raise InvalidArgument(
+            f"the submitted function uses {refused[0].package}, but the workers do not repeat {refused[0].description}",
+            _format_remedy(refused, recipient),
+        )
+
+    for statement in statements:
+        # A library can affect calls that never name it, for example by patching another one. The functions that have
+        # returned, and the setters of the top level, would cause too many such warnings.
+        is_top_level_setter = statement.call.is_at_top_level and statement.is_setter
+        may_matter = statement.package in libraries or not (statement.call.has_returned or is_top_level_setter)
+        if may_matter and statement.package not in _warned_packages:
+            _warned_packages.add(statement.package)
             warn(
-                f"the workers do not repeat the call of {ast.unparse(call.func)} in line {call.lineno}: if the calls "
-                "need it, make it in a function that you pass as initializer="
+                f"the workers do not repeat {statement.description}: if the calls need it, make it in a function that "
+                "you pass as initializer="
             )
 
 
-@lru_cache(maxsize=10_000)
-def _find_configuring_calls(text: str | bytes, function: str, line: int) -> list[tuple[Key, ast.Call]]:
-    """Return the key and the node of each call before `line` in `function` that may configure a library.
-
-    `function` is "<module>" for the top level of `text`.
-    """
-    try:
-        scope: ast.AST = ast.parse(text)
-    except SyntaxError, ValueError:  # A cell with a mistake has not run.
-        return []
-
-    if function != "<module>":
-        functions = (node for node in ast.walk(scope) if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef))
-        scope = next(
-            (node for node in functions if node.name == function and node.lineno <= line <= _last_line(node)),
-            ast.Pass(),  # an empty scope, in case the function is not found
-        )
-    return [(key, call) for call in _find_dropped_calls(scope, line) if (key := _find_configured_key(call))]
+def _format_remedy(statements: list[_Statement], recipient: str) -> str:
+    """Return what to write instead. The example has all statements, because any initializer ends the refusal."""
+    calls = dict.fromkeys(statement.source for statement in statements if not statement.call.is_context)
+    contexts = dict.fromkeys(statement.source for statement in statements if statement.call.is_context)
+    remedies = []
+    if calls:
+        remedies.append(f"write `def configure(): {'; '.join(calls)}`, and pass initializer=configure to {recipient}")
+    if contexts:
+        remedies.append(f"write `with {', '.join(contexts)}:` inside the submitted function")
+    return "; ".join([*remedies, "if the calls do not need it, pass initializer=lambda: None"])
 
 
-def _last_line(node: ast.stmt) -> int:
-    return node.end_lineno or node.lineno
+def _find_statements(sends_state: bool) -> Iterator[_Statement]:
+    """Yield the statements so far that may configure a library, and that workers do not repeat."""
+    top_level_setters = [*setter_calls()]
+    for key, setter in top_level_setters:
+        if setter.decorated and _may_configure(key) and not (sends_state and arguments_of(setter)):
+            call = ExecutedCall(setter.node, is_context=False, is_at_top_level=True, has_returned=False)
+            yield _Statement(key, call, setter.decorated)
+
+    for call in list_executed_calls():
+        key = _find_key(split_dotted_name(call.node.func))
+        if key is None:
+            continue
+        if not SETTER.fullmatch(key[-1]):
+            if _may_configure(key) and _looks_like_configuration(key, call.node):
+                yield _Statement(key, call)
+        elif is_own_module(key[0]) and type(function := value_at(key)) is FunctionType:
+            inner_keys = (change.key for change in find_library_setters(function))
+            yield from (_Statement(inner_key, call) for inner_key in inner_keys if _may_configure(inner_key))
+        elif _may_configure(key):
+            same_setters = (setter for _, setter in top_level_setters if setter.node is call.node)
+            if not (sends_state and any(map(arguments_of, same_setters))):
+                yield _Statement(key, call)
 
 
-def _find_dropped_calls(scope: ast.AST, line: int) -> Iterator[ast.Call]:
-    """Yield the calls before a line whose values are dropped, apart from top-level setters, which workers repeat.
-
-    The context managers of an active `with` statement without `as` count too.
-    """
-    for node in top_level(scope):
-        if isinstance(node, ast.Expr) and isinstance(node.value, ast.Call) and _last_line(node) < line:
-            # The last part of the dotted name is the name of the function.
-            if not (
-                isinstance(scope, ast.Module) and SETTER.fullmatch("".join(split_dotted_name(node.value.func)[-1:]))
-            ):
-                yield node.value
-        elif isinstance(node, ast.With) and node.lineno < line <= _last_line(node):
-            contexts = (item.context_expr for item in node.items if item.optional_vars is None)
-            yield from (context for context in contexts if isinstance(context, ast.Call))
-
-
-def _find_configured_key(call: ast.Call) -> Key | None:
-    """Return the key of a library's function if this call may configure that library, and otherwise None."""
-    names = split_dotted_name(call.func)
-    # The call must start at an imported module, class or function, and nothing else may take care of it.
-    key = key_of(names) if names and issubclass(type(value_at(("__main__", names[0]))), _IMPORTED) else None
-    if key is None or is_own_module(key[0]) or is_covered(key) or "seed" in key[-1]:
+def _find_key(names: Key) -> Key | None:
+    """Return the key for the dotted name of a function, or None if it does not start at something imported."""
+    if not names:
         return None
-    # Skip the packages that act outside the process, functions that write output, and NumPy's `seterr`, which is a
-    # setting.
-    if (package := key[0].partition(".")[0]) in _IGNORED_PACKAGES or _OUTPUT.match(key[-1]) or key[-1] == "seterr":
-        return None
-    if SETTER.fullmatch(key[-1]):
-        return key
+    # A module that a function has imported is no global of the script.
+    is_imported_locally = names[0] not in vars(sys.modules["__main__"]) and len(names) > 1 and callable(value_at(names))
+    return names if is_imported_locally else key_of(names)
 
-    # Any other function counts only with simple arguments. One that gets an object of the script probably works on it.
-    argument_names = (
-        node.id for part in (*call.args, *call.keywords) for node in ast.walk(part) if isinstance(node, ast.Name)
-    )
-    has_simple_arguments = all(
-        issubclass(type(value_at(("__main__", name))), (*ATOMS, *_IMPORTED, os.PathLike)) for name in argument_names
-    )
-    # A library that has an entry in SETTINGS is left out, because workers get its settings.
-    return key if has_simple_arguments and all(setting.module != package for setting in SETTINGS.values()) else None
+
+def _may_configure(key: Key) -> bool:
+    """Return whether this is a function of a library whose effect workers may need, and do not get as a setting."""
+    if is_own_module(key[0]) or CALLED in key or is_covered(key) or _NEEDLESS.fullmatch(key[-1]):
+        return False
+    function = value_at(key)
+    # A library may pass on the function of another module, as in `torch.multiprocessing.set_start_method`.
+    origin = str(getattr(function, "__module__", "")).partition(".")[0]
+    is_arithmetic = type(function).__name__ == "ufunc"  # as in `numpy.add(a, b, out=c)`
+    return key[0].partition(".")[0] not in _IGNORED_PACKAGES and origin not in NOT_REPEATED and not is_arithmetic
+
+
+def _looks_like_configuration(key: Key, call: ast.Call) -> bool:
+    """Return whether the call of a function that is no setter deserves a warning."""
+    has_settings = any(setting.module == _package_of(key[0]) for setting in SETTINGS.values())
+    is_method = not issubclass(type(value_at(("__main__", split_dotted_name(call.func)[0]))), _IMPORTED)
+    if has_settings or is_method or _OUTPUT.match(key[-1]):
+        return False
+
+    # A function that gets an object of the script probably works on that object.
+    nodes = (node for argument in (*call.args, *call.keywords) for node in ast.walk(argument))
+    values = (value_at(("__main__", node.id)) for node in nodes if isinstance(node, ast.Name))
+    return all(issubclass(type(value), (*ATOMS, *_IMPORTED, os.PathLike)) for value in values)
+
+
+def _list_code(root: Any) -> list[Any]:
+    """Return what `Reach` can start from: a key's global, a function, or the code in any other object."""
+    if type(root) is tuple:
+        return [root[:2]]
+    if issubclass(type(root), type | ModuleType | FunctionType):
+        return [root]
+    return Contents((), root, {}, is_rough=True).code
+
+
+def _list_libraries(reach: Reach) -> set[str]:
+    """Return the packages that the reached code uses, including those of the compiled functions that it names."""
+    values = [value_at(("__main__", name)) for name in reach.script_globals]
+    values += [contents.value for contents in reach.values.values()]
+    modules = [value.__module__ if type(value) is BuiltinFunctionType else type(value).__module__ for value in values]
+    return {_package_of(str(module)) for module in (*reach.libraries, *modules)}
+
+
+def _package_of(module: str) -> str:
+    """Return the top-level package of a module. The compiled part of a module, such as `_csv`, counts as `csv`."""
+    return module.partition(".")[0].lstrip("_")

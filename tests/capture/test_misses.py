@@ -54,7 +54,7 @@ def test_a_statement_that_workers_do_not_repeat_is_named_until_the_initializer_h
         main()
     """
     setter = "calendar.setfirstweekday in line 11"
-    for initializer, named in ("", [setter, "mimetypes.init in line 4"]), ("initializer=start", [setter]):
+    for initializer, named in ("", ["mimetypes.init in line 4", setter]), ("initializer=start", [setter]):
         printed = Comparison(tmp_path).run("local", script.replace("INITIALIZER", initializer)).stderr
         assert re.findall(r"call of (.*): .*initializer=", printed) == named
 

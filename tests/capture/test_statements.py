@@ -144,17 +144,6 @@ def test_django_is_set_up_before_its_models_are_imported(same):
     same(script, {"shop/__init__.py": "", "shop/models.py": models})
 
 
-def test_a_setter_with_computed_arguments_is_named_in_a_warning(same):
-    script = """
-        import calendar
-        calendar.setfirstweekday(next(iter([6])))
-
-        def work(x):
-            return calendar.firstweekday()
-    """
-    assert same.run("local", script).stderr.count("calendar.setfirstweekday in line") == 1
-
-
 @pytest.mark.long
 def test_functions_and_enums_of_the_script_are_found_by_computed_names(same):
     same("""
@@ -245,10 +234,3 @@ def test_a_class_of_the_script_registers_under_one_of_its_attributes(same):
             return sorted(Model.known)
     """
     same(script, {"base.py": base})
-
-
-@pytest.mark.long
-def test_a_setter_of_a_library_inside_a_function_of_the_user_is_named_in_a_warning(same):
-    config = "import calendar\ndef setup(): calendar.setfirstweekday(6)"
-    script = "import calendar, config\nconfig.setup()\ndef work(x): return calendar.firstweekday()\n"
-    assert same.run("local", script, {"config.py": config}).stderr.count("calendar.setfirstweekday in setup") == 1

@@ -1,0 +1,197 @@
+"""A call is refused if the script has configured one of its libraries in a way that workers do not repeat."""
+
+import re
+import sys
+import textwrap
+
+import pytest
+from kit.same_answer import run_python, write_files
+
+pytestmark = pytest.mark.slow
+
+WORK = "import calendar\ndef work(month): return len(calendar.monthcalendar(2030, month))\n"
+CONFIGURED = WORK + "def prepare():\n    calendar.setfirstweekday(calendar.SUNDAY)\nprepare()\n"
+REMEDY = "write `def configure(): calendar.setfirstweekday(calendar.SUNDAY)`, and pass initializer=configure to "
+
+# Runs each text as a script, or each list of texts as a notebook, and prints what `check(function)` raises there.
+CHECKER = """
+import sys, types
+from penstock import InvalidArgument
+from penstock.capture.state.unrepeated import check_configuration
+
+def check(function):
+    try:
+        check_configuration([function], sends_state=True, may_refuse=True, recipient="the executor")
+        print("accepted")
+    except InvalidArgument as error:
+        print(error)
+
+def run_all(programs):
+    for cells in programs:
+        main = sys.modules["__main__"] = types.ModuleType("__main__")
+        main.check, main._ih = check, [""] * len(run_all.padding)
+        run_all.padding += [""] * 10  # Caches expire when the number of cells changes.
+        for cell in cells:
+            main._ih.append(cell)
+            exec(cell, vars(main))
+
+run_all.padding = []
+"""
+
+
+def check_all(directory, programs):
+    """Return the verdict for each program, which is a list of cells. All of them run in one process."""
+    programs = [[*map(textwrap.dedent, cells)] for cells in programs]
+    config = "import calendar\ndef setup(): calendar.setfirstweekday(6)"
+    write_files(directory, {"checker.py": CHECKER, "config.py": config})
+    (directory / "main.py").write_text(f"import checker\nchecker.run_all({programs!r})")
+    return run_python(["main.py"], directory, {}).stdout.splitlines()
+
+
+def test_submit_and_map_raise_before_anything_runs_and_the_remedy_works(same):
+    refused = """
+with Pool() as pool:
+    for send in [lambda: pool.submit(work, 6), lambda: pool.map(work, [6]), lambda: pool.submit(abs, 1)] * 2:
+        try:
+            print(send().result())
+        except penstock.InvalidArgument as error:
+            print(error)
+"""
+    lines = same.run("local", CONFIGURED + refused).stdout.splitlines()
+    assert lines == [lines[0], lines[0], "1"] * 2
+    assert "uses calendar, but the workers do not repeat the call of calendar.setfirstweekday in line 5" in lines[0]
+
+    definition, argument = re.search("write `(.*)`, and pass (.*) to the executor", lines[0]).groups()
+    ending = f"if __name__ == '__main__':\n  with Pool({argument}) as pool: print(pool.submit(work, 6).result())"
+    same(f"{CONFIGURED}{definition}\n{ending}")
+
+
+def test_the_setters_that_workers_would_miss_are_refused(tmp_path):
+    programs = {
+        "calendar.setfirstweekday": [
+            [CONFIGURED, "check(work)"],
+            [WORK, "calendar.setfirstweekday(next(iter([6])))", "check(work)"],
+            [WORK, "def main():\n calendar.setfirstweekday(6)\n check(work)", "main()"],
+            [WORK, "def inner(): calendar.setfirstweekday(6)\ndef outer(): return inner()", "x = outer()\ncheck(work)"],
+            [WORK, "US = True\nif US:\n calendar.setfirstweekday(6)\ncheck(work)"],
+            [WORK, "done = False\nif not done:\n done = True\n calendar.setfirstweekday(6)\ncheck(work)"],
+            [WORK, "for us in True, False:\n if us:\n  calendar.setfirstweekday(6)\ncheck(work)"],
+            [WORK, "us = False\ndef f(us):\n if us:\n  calendar.setfirstweekday(6)\nf(True)\ncheck(work)"],
+            ["def f():\n import calendar\n calendar.setfirstweekday(6)\nf()",
+             "def work():\n import calendar\ncheck(work)"],
+        ],
+        "config.setup": [[WORK, "import config\nconfig.setup()\ncheck(work)"]],
+        "register_dialect": [
+            ["from csv import reader, register_dialect\ndef f(): register_dialect('x')\nf()", "check(lambda: reader)"]
+        ],
+    }  # fmt: skip
+    verdicts = check_all(tmp_path, [cells for group in programs.values() for cells in group])
+    named = [re.findall(r"the call of (\S+) in line", verdict) for verdict in verdicts]
+    assert named == [[setter] for setter, group in programs.items() for _ in group]
+
+
+def test_the_remedy_has_all_setters_that_the_call_needs(tmp_path):
+    script = "import csv, mimetypes\ndef f(): csv.register_dialect('x'); mimetypes.add_type('a/b', '.c')\nf()"
+    (verdict,) = check_all(tmp_path, [[CONFIGURED, script, "check(lambda: (work, csv))"]])
+    assert "`def configure(): calendar.setfirstweekday(calendar.SUNDAY); csv.register_dialect('x')`" in verdict
+
+
+def test_setters_that_have_not_run_or_that_do_not_matter_are_accepted(tmp_path):
+    programs = [
+        [WORK, "calendar.setfirstweekday(6)\ncheck(work)"],
+        [WORK, "def unused(): calendar.setfirstweekday(6)\ncheck(work)"],
+        [WORK, "def later(): calendar.setfirstweekday(6)\ncheck(work)\nlater()"],
+        [WORK, "def main():\n check(work)\n calendar.setfirstweekday(6)\nmain()"],
+        [WORK, "US = False\nif US:\n calendar.setfirstweekday(6)\ncheck(work)"],
+        [WORK, "import sys\ndef f():\n if sys.platform == 'vms':\n  calendar.setfirstweekday(6)\nf()\ncheck(work)"],
+        [CONFIGURED, "check(lambda: 1)"],
+        [CONFIGURED, "check(lambda: (prepare(), work(6)))"],
+    ]
+    assert check_all(tmp_path, programs) == ["accepted"] * len(programs)
+
+
+@pytest.mark.long
+def test_ordinary_preparations_are_accepted(tmp_path):
+    imports = """
+        import argparse, atexit, decimal, gc, locale, logging, multiprocessing, os, random, socket, sys, warnings
+        import matplotlib, matplotlib.pyplot as plt, numba, numpy as np, pandas as pd, sklearn
+        class Model:
+            def set_rate(self, rate): self.rate = rate
+        model, table, select, buffer = Model(), {}, [], np.zeros(2)
+        def work():
+            return (argparse, atexit, decimal, gc, locale, logging, multiprocessing, os, random, socket, sys, warnings,
+                    matplotlib, plt, numba, np, pd, sklearn, model, table, select)
+    """
+    statements = [
+        "matplotlib.use('agg'); plt.style.use('ggplot'); plt.rcParams.update({'font.size': 8}); plt.set_cmap('gray')",
+        "figure, axes = plt.subplots(); axes.set_title('a'); plt.gca().set_aspect(1); plt.setp(axes, xlabel='x')",
+        "pd.set_option('display.width', 50)",
+        "np.random.seed(1); random.seed(1); np.set_printoptions(precision=2); np.seterr(all='warn')",
+        "np.add(buffer, 1, out=buffer)",
+        "logging.basicConfig(); logging.getLogger('a').setLevel(10); logging.disable(0)",
+        "warnings.simplefilter('ignore')",
+        "numba.set_num_threads(1)",
+        "sklearn.set_config(assume_finite=True)",
+        "locale.setlocale(locale.LC_ALL, 'C'); decimal.setcontext(decimal.Context(prec=5))",
+        "multiprocessing.set_start_method('spawn', force=True)",
+        "os.environ.setdefault('A', 'b'); sys.path.append('x'); sys.setrecursionlimit(2000); gc.enable()",
+        "socket.setdefaulttimeout(5); atexit.register(int)",
+        "model.set_rate(2); table.update(a=1); select.append(1)",
+        "parser = argparse.ArgumentParser(); parser.add_argument('-a'); parser.set_defaults(a=1)",
+    ]
+    programs = [[imports, f"def prepare(): {statement}\nprepare()\ncheck(work)"] for statement in statements]
+    assert dict(zip(statements, check_all(tmp_path, programs), strict=True)) == dict.fromkeys(statements, "accepted")
+
+
+@pytest.mark.long
+def test_an_active_context_is_refused_with_a_remedy_of_its_own(tmp_path):
+    script = "import scipy.fft\nwith scipy.fft.set_backend('scipy'):\n check(lambda: scipy)\ncheck(lambda: scipy)"
+    inside, after = check_all(tmp_path, [[script]])
+    assert "write `with scipy.fft.set_backend('scipy'):` inside the submitted function" in inside
+    assert after == "accepted"
+
+
+@pytest.mark.long
+def test_a_stored_result_does_not_answer_a_refused_call(same):
+    ending = """
+with Pool() as pool:
+    try:
+        print(pool.submit(work, 6).result())
+    except penstock.InvalidArgument as error:
+        print(error)
+"""
+    assert same.run("study", WORK + ending).stdout == "5\n"
+    assert REMEDY in same.run("study", CONFIGURED + ending).stdout
+
+
+@pytest.mark.long
+def test_a_shared_pool_and_joblib_refuse_with_remedies_that_work(desk):
+    desk.write("weeks.py", WORK)
+    desk.pool("--allow", "*")
+    script = """
+        import calendar, joblib, penstock, penstock.adapters.joblib
+        from weeks import work
+        calendar.setfirstweekday(calendar.SUNDAY)
+        def configure(): calendar.setfirstweekday(calendar.SUNDAY)
+
+        def with_executor(**options):
+            with penstock.Executor(queue=QUEUE, pickled=True, **options) as executor:
+                return executor.submit(work, 6).result()
+
+        def with_joblib(**options):
+            with joblib.parallel_config(backend="penstock", queue=QUEUE, **options):
+                return joblib.Parallel(2)([joblib.delayed(work)(6)])[0]
+
+        for run in with_executor, with_joblib:
+            try:
+                run()
+            except penstock.InvalidArgument as error:
+                print(error.hint.partition(";")[0])
+            print(run(initializer=configure) == run(state=True) == work(6))
+
+        with penstock.Executor(queue=QUEUE) as executor:
+            executor.submit(work, 6).result()
+    """
+    done = desk.run(sys.executable, desk.write("script.py", script))
+    assert done.stdout.splitlines() == [REMEDY + "the executor", "True", REMEDY + "joblib.parallel_config", "True"]
+    assert done.stderr.count("the workers do not repeat the call of calendar.setfirstweekday") == 1
