@@ -29,6 +29,7 @@ class _SchemaMaker:
         self._ref_template = ref_template
 
     def describe(self, converter: Converter, depth: int) -> Schema:
+        """Return the schema of a converter's annotation, which is nested `depth` levels deep."""
         cls = converter.cls
         if cls in (Any, object, bytes) or depth > DEPTH_MAX:
             return {}
@@ -49,6 +50,7 @@ class _SchemaMaker:
         return {"type": "object", "additionalProperties": parts[1] if len(parts) > 1 else True}
 
     def _ask_pydantic(self, converter: Converter) -> Schema:
+        """Return the schema of a class such as a dataclass or a date, and add the definitions to which it refers."""
         if (schema := _describe_array(converter.cls)) is not None:
             return schema
 
@@ -75,5 +77,8 @@ class _SchemaMaker:
 
 
 def _describe_array(cls: Any) -> Schema | None:
+    """Return the schema of a NumPy array or a pandas data frame, or None for any other class."""
     is_of_library = cls.__module__.partition(".")[0] in ("numpy", "pandas")
-    return {"type": _ARRAY_TYPES[cls.__name__]} if is_of_library and cls.__name__ in _ARRAY_TYPES else None
+    if is_of_library and cls.__name__ in _ARRAY_TYPES:
+        return {"type": _ARRAY_TYPES[cls.__name__]}
+    return None

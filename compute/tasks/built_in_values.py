@@ -2,6 +2,9 @@
 
 A job would carry the value's own class, but a task that asks for a `str` or an `int` calls `path.endswith(...)` or
 `json.dumps(count)`.
+
+A `Converter` describes one annotation: its class `cls`, the `members` of a union, the `arguments` of a container, the
+`fields` of a dataclass, and the `options` of a literal. Its `check` tests a value, and is None for some classes.
 """
 
 import gc
@@ -27,10 +30,13 @@ def simplify(converter: Converter, value: Any) -> Any:
         candidates = (simplify(member, value) for member in own_members or converter.members)
         return next((candidate for candidate in candidates if candidate is not value), value)
 
-    if converter.cls in SCALARS or converter.cls in TIMES or (converter.options and not converter.needs_rebuilding):
+    has_no_parts = converter.cls in SCALARS or converter.cls in TIMES
+    if has_no_parts or (converter.options and not converter.needs_rebuilding):
         built_in = _convert_exactly(value, converter.cls)
         fits = converter.is_instance if converter.check is None else converter.check
-        return built_in if built_in is not value and fits(built_in) else value
+        if built_in is not value and fits(built_in):
+            return built_in
+        return value
     return converter.replace_parts(value, simplify)
 
 
@@ -38,7 +44,9 @@ def _is_flat(converter: Converter, value: Any) -> bool:
     """Return True if a value obviously has no part to simplify. This spares most values the walk."""
     if type(value) not in BUILT_INS:
         return converter.is_dataclass and converter.arrives_unchanged(value)
-    if not (converter.arguments or converter.fields) or (type(value) is list and SCALARS.issuperset(map(type, value))):
+    if not (converter.arguments or converter.fields):  # The annotation says nothing about the parts.
+        return True
+    if type(value) is list and SCALARS.issuperset(map(type, value)):
         return True
 
     # Look at a whole level of nesting at a time, which needs no loop in Python over the items.
@@ -46,8 +54,10 @@ def _is_flat(converter: Converter, value: Any) -> bool:
     for _ in range(LEVELS_MAX):
         level = gc.get_referents(*level)
         classes = set(map(type, level))
-        if classes <= SCALARS or not classes <= BUILT_INS:
-            return classes <= SCALARS or converter.arrives_unchanged(value)
+        if classes <= SCALARS:
+            return True
+        if not classes <= BUILT_INS:
+            return converter.arrives_unchanged(value)
     return False
 
 
@@ -59,7 +69,7 @@ def _convert_exactly(value: Any, annotated: Any) -> Any:
         return value if value.nanoseconds else value.to_pytimedelta()
     if type(value) is get_loaded_class("pandas", "Timestamp") and value.nanosecond:
         return value
-    if not is_numpy_scalar(value, "mM"):
+    if not is_numpy_scalar(value, "mM"):  # These kinds are NumPy's durations and dates.
         return to_built_in(value)
 
     is_moment = annotated is datetime and value.dtype.kind == "M"  # With days as its unit, it would become a date.

@@ -2,6 +2,10 @@
 
 Plain forms are preferred even where `pack` could carry the class, because the ids of reusable results are digests of
 them. Decision 73 has the order of the forms.
+
+A "record" is a dataclass or a pydantic model, which is sent as a dictionary. The pool "rebuilds" the parameters in
+`Conversions.rebuilt` from their annotations if the job has the header TYPED. It "restores" the class of a named tuple,
+a `Counter` or an enum for those in `Conversions.restored`, if the header CLASSES names that class.
 """
 
 from collections import Counter
@@ -108,6 +112,7 @@ class CallPreparer:
         return body if has_record else None
 
     def _needs_conversion(self, name: str, value: Any, simplified: Any) -> bool:
+        """Return whether an argument calls for the header TYPED. `simplified` is its value after `simplify`."""
         if self._conversions.get_parameter(name) not in self._conversions.rebuilt:
             return isinstance(value, PurePath) and simplified is not value  # Stored ids have TYPED for such a string.
         return type(value) not in SCALARS and (is_record(type(value)) or not can_travel(value, pack_plain))
@@ -135,8 +140,12 @@ class CallPreparer:
 
             # Find the first reading with which the pool would get the same value back.
             names = frozenset(cls.__name__ for cls in _find_classes(converter, value))
-            choices = [names | {NEWER_FORMS}, names] if converter.has_newer_form else [names]
-            readings = [PACKED._replace(classes=choice) for choice in choices if choice] + [PACKED]
+            readings = []
+            if converter.has_newer_form:
+                readings.append(PACKED._replace(classes=names | {NEWER_FORMS}))
+            if names:
+                readings.append(PACKED._replace(classes=names))
+            readings.append(PACKED)
             body[name], reading = convert_checked(value, converter, f"{self._task}: {name}", readings, _FORMS, loose)
             if reading.classes:
                 classes[parameter] = classes.get(parameter, frozenset()) | cast(frozenset[str], reading.classes)
@@ -151,7 +160,10 @@ class CallPreparer:
         converter = self._conversions.converters.get(parameter, ANY)
         lost_classes = _find_classes(converter, value)
         # The arguments of `**kwargs` share their entry, so one of them could give its class to another.
-        if parameter != name or not (lost_classes or (self._typed and is_time_of_pandas(type(value)))):
+        if parameter != name:
+            return value
+        can_be_restored = lost_classes or (self._typed and is_time_of_pandas(type(value)))
+        if not can_be_restored:
             return value
 
         entry = {parameter: frozenset(cls.__name__ for cls in lost_classes)}
@@ -181,13 +193,15 @@ class CallPreparer:
 
     def is_read_differently(self, arguments: Arguments, is_text: bool) -> bool:
         """Return whether the pool converts these plain arguments in a way in which 0.10.0 has not."""
-        if not (self._conversions.for_text if is_text else self._typed):
+        is_converted = self._conversions.for_text if is_text else self._typed
+        if not is_converted:
             return False
         with suppress(InvalidArgument):
             before = self._conversions.rebuild(arguments, JSON) if self._typed else arguments
-            now = (
-                self._conversions.from_text(arguments) if is_text else self._conversions.rebuild(arguments, FROM_CALLER)
-            )
+            if is_text:
+                now = self._conversions.from_text(arguments)
+            else:
+                now = self._conversions.rebuild(arguments, FROM_CALLER)
             return _list_classes(before) != _list_classes(now)
         return True
 

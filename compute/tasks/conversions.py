@@ -93,8 +93,8 @@ class Conversions:
         for name, value in arguments.items():
             parameter = self.get_parameter(name)
             if (converter := self.rebuilt.get(parameter)) is not None:
-                own_reading = reading._replace(classes=classes[parameter]) if parameter in classes else reading
-                rebuilt[name] = self._rebuild_argument(converter, name, value, own_reading)
+                argument_reading = reading._replace(classes=classes[parameter]) if parameter in classes else reading
+                rebuilt[name] = self._rebuild_argument(converter, name, value, argument_reading)
             elif parameter in classes and parameter in self.restored:
                 rebuilt[name] = self.restored[parameter].restore(value, classes[parameter])
         return rebuilt
@@ -122,11 +122,15 @@ class Conversions:
             if is_converted and parameter in self.rebuilt:
                 converted[name] = self._rebuild_argument(self.rebuilt[parameter], name, value, _CONVERTED_ROW)
             else:
-                value = value if converter.has_decimals else drop_digits(value)
-                converted[name] = value if converter is ANY else self._rebuild_argument(converter, name, value, TEXT)
+                if not converter.has_decimals:  # Only a `Decimal` needs the digits that were written.
+                    value = drop_digits(value)
+                if converter is not ANY:
+                    value = self._rebuild_argument(converter, name, value, TEXT)
+                converted[name] = value
         return converted
 
     def _rebuild_argument(self, converter: Converter, name: str, value: Any, reading: Reading) -> Any:
+        """Return an argument as its annotated type. An error names the argument, for the user and for the broker."""
         if value is None and name in self.nullable:  # People write `path: Path = None`.
             return None
         try:

@@ -72,9 +72,8 @@ class FailureLog:
                 self._logged_count = 0
                 self._kinds = set()
 
-            if self._logged_count < FLOOD_MAX or (
-                kind not in self._kinds and self._logged_count < FLOOD_MAX + KINDS_MAX
-            ):
+            limit = FLOOD_MAX if kind in self._kinds else FLOOD_MAX + KINDS_MAX
+            if self._logged_count < limit:
                 self._logged_count += 1
                 self._kinds.add(kind)
                 return True

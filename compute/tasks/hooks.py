@@ -107,11 +107,12 @@ def _register(function: Any, decorator: str, parameters: tuple[str, ...]) -> Non
         hook_result = function(*arguments)
         if inspect.isasyncgen(hook_result):
             return asynccontextmanager(lambda: hook_result)()
-        # A function that is already decorated with `@contextmanager` returns a context manager, which is used as it is.
-        return contextmanager(lambda: hook_result)() if inspect.isgenerator(hook_result) else hook_result
+        if inspect.isgenerator(hook_result):
+            return contextmanager(lambda: hook_result)()
+        return hook_result  # The function is already decorated with `@contextmanager`.
 
     # Only an `around_worker` hook has no parameters.
-    registered.append(Hook(function, open, not parameters))
+    registered.append(Hook(function, open, is_worker_hook=not parameters))
 
 
 class Hooks:

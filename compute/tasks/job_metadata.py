@@ -70,8 +70,9 @@ class BatchMetadata(NamedTuple):
                 spans.append((offset + low - span_start, high - low, attempt, lease, published_ms, failures))
             span_start += count
 
-        is_shared = self.headers is None or len(self.headers) == 1
-        headers = self.headers if is_shared else (self.headers or [])[first:end]
+        headers = self.headers
+        if headers is not None and len(headers) != 1:  # Each job has its own entry.
+            headers = headers[first:end]
         return BatchMetadata(self.queue, spans, headers, self.last, self.harmless, self.incarnations)
 
     def with_needs(self, needs: Needs) -> BatchMetadata:

@@ -68,15 +68,15 @@ def register(task: AnyTask) -> None:
 @contextmanager
 def remembering_tasks() -> Iterator[None]:
     """Forget the tasks that the block defines, and restore the tasks that they have replaced."""
-    # The snapshot has a copy of `_tasks_by_queue` and a copy of `_unnamed`.
-    snapshot = {queue: dict(tasks) for queue, tasks in _tasks_by_queue.items()}, dict(_unnamed)
+    old_tasks_by_queue = {queue: dict(tasks) for queue, tasks in _tasks_by_queue.items()}
+    old_unnamed = dict(_unnamed)
     try:
         yield
     finally:
         _tasks_by_queue.clear()
         _unnamed.clear()
-        _tasks_by_queue.update(snapshot[0])
-        _unnamed.update(snapshot[1])
+        _tasks_by_queue.update(old_tasks_by_queue)
+        _unnamed.update(old_unnamed)
 
 
 def get_defined_tasks(queue: str) -> Mapping[str, AnyTask]:
@@ -104,14 +104,13 @@ def decoders_of(queue: str) -> dict[str, Any]:
     by_job_name = {name: task._unpack for name, task in tasks.items() if job_name(task) == name}
     if len(tasks) == len(by_job_name) == 1:
         (by_job_name[""],) = by_job_name.values()  # Copy the only decoder to the key "".
-    # Add the full names. `[::-1]` lists the tasks oldest first, so that the newest task with a full name wins. If a key
-    # is both a full name and a short name, the short name wins.
-    return {
-        qualified_name: task._unpack
-        for name in tasks
-        for task in _list_live_tasks(queue, name)[::-1]
-        if (qualified_name := full_name(task))
-    } | by_job_name
+
+    by_full_name = {}
+    for name in tasks:
+        for task in reversed(_list_live_tasks(queue, name)):  # The newest task comes last, and wins.
+            if qualified_name := full_name(task):
+                by_full_name[qualified_name] = task._unpack
+    return by_full_name | by_job_name  # If a key is both a full name and a short name, the short name wins.
 
 
 def full_name(task: AnyTask) -> str | None:
@@ -135,36 +134,28 @@ def job_name(task: AnyTask) -> str:
     name = str(task.name)
 
     for namesake in _list_live_tasks(task.queue, task.name):
-        # A namesake does not count if it is the same function, predates a reload of its module, is a stub, or has no
-        # variable.
-        is_outdated = namesake._home.run is not namesake._home.namespace.get("__spec__")
-        if (
-            namesake.function == task.function
-            or is_outdated
-            or _is_stub(namesake)
-            or not (other_variable := _variable_of(namesake))
-        ):
+        is_outdated = namesake._home.run is not namesake._home.namespace.get("__spec__")  # Its module was reloaded.
+        if namesake.function == task.function or is_outdated or _is_stub(namesake):
+            continue
+        other_variable = _variable_of(namesake)
+        if not other_variable:
             continue
 
         # Two tasks that one module has made from the same code, as a factory does, differ only by their variables. So
         # nothing tells them apart if this task has no top-level variable of its own.
         is_sibling = namesake._home.namespace is home.namespace and namesake._home.run is home.run
-        if (
-            is_sibling
-            and _code_of(namesake) is _code_of(task)
-            and (variable is None or variable == other_variable or "<locals>" in variable)
-        ):
+        lacks_own_variable = variable is None or variable == other_variable or "<locals>" in variable
+        if is_sibling and _code_of(namesake) is _code_of(task) and lacks_own_variable:
             return ""
 
-        # Use the full name, unless the namesake is the same variable of the same module.
-        if variable is not None and not (
-            variable == other_variable and _is_same_module(home.namespace, namesake._home.namespace)
-        ):
+        is_same_variable = variable == other_variable and _is_same_module(home.namespace, namesake._home.namespace)
+        if variable is not None and not is_same_variable:
             name = f"{comparing.import_name(home.namespace)}.{variable}"
     return name
 
 
 def _list_live_tasks(queue: str, name: str) -> list[AnyTask]:
+    """Return the tasks without `name=` that have this queue and name and still exist, newest first."""
     return [task for task_ref in reversed(_unnamed.get((queue, name), ())) if (task := task_ref())]
 
 
@@ -198,6 +189,7 @@ def _variable_of(task: AnyTask) -> str | None:
 
 
 def _is_same_module(first: Mapping[str, Any], second: Mapping[str, Any]) -> bool:
+    """Return whether the globals of two modules are the same, come from one file, or have one import name."""
     files = {
         _real_path(path) if (path := namespace.get("__file__")) else id(namespace) for namespace in (first, second)
     }
@@ -231,8 +223,13 @@ def _is_empty(code: CodeType) -> bool:
 
 
 def _compare_code(queue: str, name: str, digests: str) -> other_code.Comparison:
+    """Compare the source files of a task with the `digests` of the files that have run its job."""
     task = find_task(queue, name)
     if task is None or _is_stub(task):
         return comparing.compare([], digests)
+
+    namespaces = [_globals_of(task)]
     # A factory's caller supplies part of a task. A script that merely calls a function with a task in it does not.
-    return comparing.compare([_globals_of(task), *[task._home.namespace] * bool(_variable_of(task))], digests)
+    if _variable_of(task):
+        namespaces.append(task._home.namespace)
+    return comparing.compare(namespaces, digests)

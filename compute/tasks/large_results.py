@@ -38,12 +38,13 @@ def store(connection: Connection, job: JobMetadata, buffers: Sequence[Buffer], m
     if files is not None and not files.is_durable:  # The executor is temporary, and is not a study.
         _wait_for_reader(files, size)
 
+    gives_up = may_give_up and files is None
     while True:
         try:
-            deadline = ProgressTimeout(STORE_TIMEOUT_S) if may_give_up and files is None else Deadline(None)
+            deadline = ProgressTimeout(STORE_TIMEOUT_S) if gives_up else Deadline(None)
             return connection.run(within(deadline, store_once(connection, job, buffers, size, files)))
         except (StorageFull, Timeout, NoQuorum, SessionExpired, NotFound) as error:
-            if may_give_up and files is None:
+            if gives_up:
                 return None
             # Raise if a temporary executor's disk is still full, or if something other than the value is missing. An
             # error whose message starts with MISSING is about the value itself, which can be stored again.
@@ -65,7 +66,9 @@ def store_once(
     The value is sent to the broker, or written into the directory `files` if the broker is private.
     """
     # Each attempt has its own id, because a worker that has lost its lease may still be writing.
-    id = f"{(yield from parts.owner_of(connection))}/{files.new_name(buffers) if files else os.urandom(16).hex()}"
+    owner = yield from parts.owner_of(connection)
+    name = files.new_name(buffers) if files else os.urandom(16).hex()
+    id = f"{owner}/{name}"
     args = {"queue": job.queue, "id": id, "size": size, "job": [job.offset, job.lease]}
 
     try:

@@ -28,9 +28,10 @@ async def end_steps(steps: Collection[asyncio.Task[Any]], may_finish: bool) -> N
     FINISH_S before they are cancelled.
     """
     try:
-        # `asyncio.wait` returns the pair (finished, unfinished).
-        if may_finish and (unfinished := (await asyncio.wait(steps, timeout=FINISH_S))[1]):
-            sys.stderr.write(CANCELLED_STEPS_WARNING.format(len(unfinished), FINISH_S))
+        if may_finish:
+            _, unfinished = await asyncio.wait(steps, timeout=FINISH_S)
+            if unfinished:
+                sys.stderr.write(CANCELLED_STEPS_WARNING.format(len(unfinished), FINISH_S))
     finally:
         if cancelled := [step for step in steps if step.cancel()]:
             await asyncio.wait(cancelled, timeout=CLEANUP_S)

@@ -23,22 +23,22 @@ def local_call(task: Any, target: Any) -> tuple[Any, Callable[..., Any]]:
 
     def prepare(args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
         """Check a call's arguments, and return the pair (args, kwargs) to send. Raises InvalidArgument."""
-        if rewrites_arguments or task.validate:
-            checked_arguments = _check_arguments(task, (*bound.args, *args), {**bound.keywords, **kwargs})
-            # The checked arguments are the pair (args, kwargs). If `args` is empty, the call is a single job of the
-            # batch task, and not a list of jobs.
-            if (
-                task.batch
-                and not checked_arguments[0]
-                and bound.keywords.keys() & signature_of(task.function).parameters.keys()
-            ):
-                hint = 'pass a list of jobs, as in [{"x": 1}], because a single job cannot set it'
-                raise InvalidArgument(f"the partial sets a parameter of the batch task {task.name}", hint)
-        return checked_arguments if rewrites_arguments else (args, kwargs)
+        if not (rewrites_arguments or task.validate):
+            return args, kwargs
+
+        new_args, new_kwargs = _check_arguments(task, (*bound.args, *args), {**bound.keywords, **kwargs})
+        is_single_job = task.batch and not new_args  # A list of jobs would be a positional argument.
+        if is_single_job and bound.keywords.keys() & signature_of(task.function).parameters.keys():
+            hint = 'pass a list of jobs, as in [{"x": 1}], because a single job cannot set it'
+            raise InvalidArgument(f"the partial sets a parameter of the batch task {task.name}", hint)
+        if rewrites_arguments:
+            return new_args, new_kwargs
+        return args, kwargs
 
     # A `partial` is sent as it is, unless its arguments are merged into the rewritten ones.
-    function = target if bound is target and not rewrites_arguments else task.function
-    return function, prepare
+    if bound is target and not rewrites_arguments:
+        return target, prepare
+    return task.function, prepare
 
 
 def _check_arguments(task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> tuple[Sequence[Any], dict[str, Any]]:
@@ -56,8 +56,8 @@ def _check_arguments(task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) 
     # A `Handle`, such as a future, stands for a result that is not known yet, so it cannot be converted or validated.
     arguments = task.by_name(args, kwargs)
     resolved = {name: value for name, value in arguments.items() if not contains(value, Handle)}
-    # A typed task gets its arguments as instances of the annotated types.
-    arguments |= signature.conversions.rebuild(resolved, FROM_CALLER) if signature and task.typed else {}
+    if signature and task.typed:  # A typed task gets its arguments as instances of the annotated types.
+        arguments |= signature.conversions.rebuild(resolved, FROM_CALLER)
     if task.validate is not None and len(resolved) < len(arguments):
         warn_once(f"Executor.local cannot validate the calls of {task.name} that have futures as arguments")
     elif task.validate is not None:
@@ -74,6 +74,7 @@ def _check_arguments(task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) 
 
 
 def _is_job_list(jobs: Any, signature: Any) -> bool:
+    """Return whether a batch task's first argument is a list of jobs. `signature` describes one job, or is None."""
     if not isinstance(jobs, list | tuple) or (signature and not jobs):
         return False
     return all(isinstance(job, dict) and (signature is None or signature.required_names <= job.keys()) for job in jobs)

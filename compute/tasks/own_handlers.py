@@ -32,9 +32,8 @@ class HandlerWatch:
     """Finds the handlers, in Python or in C, that differ from `worker_handler`. Create it in the main thread."""
 
     def __init__(self, worker_handler: Handler) -> None:
-        signal.signal(
-            signal.SIGTERM, worker_handler
-        )  # This reveals the C function that is behind all handlers in Python.
+        # Installing a handler reveals the C function that is behind all handlers in Python.
+        signal.signal(signal.SIGTERM, worker_handler)
         self._usual_handlers = (signal.SIG_DFL, signal.SIG_IGN, worker_handler, _get_c_handler(signal.SIGTERM))
         self.received_s = dict.fromkeys(map(int, NOTICES), -math.inf)  # when `worker_handler` last got each signal
         self._sampled_s = 0.0
@@ -75,11 +74,11 @@ class HandlerWatch:
             return
 
         # Wait for a signal that is still on its way, for a fraction of the time at risk since the previous check.
-        time.sleep(
-            min(DELAY_MAX_S, DELAY_FRACTION * (time.monotonic() - max(call.checked_s, min(handled_since_s.values()))))
-        )
-        # Read the number and the time of the latest warning signal that the pool has received.
-        call.checked_s, (warning_signal, warned_s) = time.monotonic(), pool_stop.warning()
+        at_risk_since_s = max(call.checked_s, min(handled_since_s.values()))
+        time.sleep(min(DELAY_MAX_S, DELAY_FRACTION * (time.monotonic() - at_risk_since_s)))
+        call.checked_s = time.monotonic()
+
+        warning_signal, warned_s = pool_stop.warning()  # The latest warning signal that the pool has received.
         if not call.handles_signals:
             # No foreign handler was seen, so leave out the signals that the worker's own handler has received since.
             handled_since_s = {
@@ -90,8 +89,8 @@ class HandlerWatch:
 
         # Check whether the warning signal came while the task may have been handling it.
         is_warned = warned_s > handled_since_s.get(warning_signal, math.inf)
-        # The pool has a deadline only if it is stopping.
-        if pool_stop.deadline_s() < math.inf and (is_warned or signal.SIGTERM in handled_since_s):
+        is_pool_stopping = pool_stop.deadline_s() < math.inf
+        if is_pool_stopping and (is_warned or signal.SIGTERM in handled_since_s):
             call.interrupt("the job may have handled a signal by stopping early")
         elif is_warned:
             call.distrust(f"{signal.Signals(warning_signal).name} has reached a signal handler")

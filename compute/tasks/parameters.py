@@ -120,6 +120,16 @@ class Parameters:
             return args, named, _MIXED_WARNING
         return args, named, self._choose_warning(args, named)
 
+    def count_to_send(self, value_count: int, has_written_keywords: bool) -> int | None:
+        """Return the `count` to send with a call that has `value_count` positional arguments, or None."""
+        if value_count:
+            return min(value_count, len(self.positional)) if self.is_wrapped else None
+        # A wrapper without `wraps` cannot see the form of the arguments that it names itself.
+        may_see_form = self.is_wrapped or not self.positional
+        if has_written_keywords and self.guesses_positions and may_see_form:
+            return 0
+        return None
+
     def _check_form(self, args: list[Any], named: Mapping[str, Any]) -> None:
         """Raise InvalidArgument if the form that was chosen for a job with only names may give a wrong result."""
         if self._lacks_parameter_names(args, named):
@@ -129,7 +139,8 @@ class Parameters:
             )
         # Some wrapper needs positions here, so one that needs names contradicts it.
         is_undecided = self._wrapping.is_unclear or self._wrapping.needs_names
-        if is_undecided and self._could_be_positional(named):
+        # Without `is_wrapped`, the parameters are the wrapper's own, and get their arguments in either form.
+        if is_undecided and self.is_wrapped and self._could_be_positional(named):
             raise InvalidArgument(
                 f"cannot tell whether the decorators of {self._task_name} need this job's arguments by position or by "
                 "name",
@@ -154,5 +165,8 @@ class Parameters:
         )
 
     def _lacks_parameter_names(self, args: list[Any], named: Mapping[str, Any]) -> bool:
-        """Return whether a call has only keywords, for a wrapper that shows only `*args` and so hides their order."""
-        return not self.is_wrapped and bool(self.args_key and named) and not (self.positional or args)
+        """Return whether a call has only keywords, and some go to the `**kwargs` of a wrapper without `wraps`."""
+        if self.is_wrapped or self.positional or args:
+            return False
+        keyword_names = {parameter.name for parameter in self.all if parameter.kind is Parameter.KEYWORD_ONLY}
+        return not keyword_names.issuperset(named)

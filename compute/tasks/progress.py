@@ -43,7 +43,8 @@ class JobReport:
         while len(self._lines) > BUFFER_LINES_MAX or self._size > BUFFER_BYTES_MAX:
             # The first few warnings from the pool, which start with NOTE, are moved to the end instead of being
             # dropped.
-            if self._lines[0].startswith(NOTE) and (spared_count := spared_count + 1) <= SPARED_WARNINGS_MAX:
+            if self._lines[0].startswith(NOTE) and spared_count < SPARED_WARNINGS_MAX:
+                spared_count += 1
                 self._lines.rotate(-1)
             else:
                 self._size -= len(self._lines.popleft().encode())
@@ -55,7 +56,9 @@ class JobReport:
     @property
     def lines(self) -> list[str]:
         """The lines for the job's log, preceded by a note if lines were dropped."""
-        return [*([f"... {self.dropped_count} lines were left out"] if self.dropped_count else []), *self._lines]
+        if self.dropped_count:
+            return [f"... {self.dropped_count} lines were left out", *self._lines]
+        return [*self._lines]
 
     def pack(self) -> list[Any]:
         return [self.progress, list(self._lines), self.dropped_count]

@@ -55,7 +55,9 @@ def _split_state(state: Any) -> list[Any]:
     """Split a state, because a gathered part of it is None on all ranks but the first."""
     if type(state) is dict and len(state) < PARTS_MAX:
         return [[*state], *state.values()]
-    return [len(state), *state] if type(state) in (tuple, list) and len(state) < PARTS_MAX else [state]
+    if type(state) in (tuple, list) and len(state) < PARTS_MAX:
+        return [len(state), *state]
+    return [state]
 
 
 def _list_step_inputs(call: partial[Any], comm: Any) -> list[Any]:
@@ -65,7 +67,8 @@ def _list_step_inputs(call: partial[Any], comm: Any) -> list[Any]:
         with suppress(ValueError):  # The variable has no value yet.
             inputs.append(cell.cell_contents)
     names = getattr(getattr(call.func, "__code__", None), "co_names", ())
-    return [comm.Get_rank() if {"rank", "Get_rank"} & {*names} else None, *inputs]
+    asks_for_rank = "rank" in names or "Get_rank" in names
+    return [comm.Get_rank() if asks_for_rank else None, *inputs]
 
 
 def _digest(value: Any) -> bytes | None:

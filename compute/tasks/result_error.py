@@ -50,7 +50,9 @@ def check_batch(task: str, results: object, count: int) -> Sequence[Any]:
                 return list[Any](results.tolist())
             # The dtype kinds "V", "M" and "m" are records, dates and durations.
             # These have no plain form as NumPy scalars, so they stay arrays.
-            return [results[row, ...] for row in range(count)] if results.dtype.kind in "VMm" else [*results]
+            if results.dtype.kind in "VMm":
+                return [results[row, ...] for row in range(count)]
+            return [*results]
         description = f"an array of shape {results.shape}"
     elif isinstance(results, list | tuple):
         if len(results) == count:

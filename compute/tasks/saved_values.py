@@ -162,7 +162,8 @@ class SavedValues:
         self._saved_inputs = b""  # The record of inputs that was saved last.
         # The id of the original job, if this job repeats or continues another one.
         self.first_id: str = (job.headers or {}).get(FIRST_JOB) or f"{job.queue}/{job.offset}"
-        self.first_id += "" if call is None else f"#{call}"
+        if call is not None:
+            self.first_id += f"#{call}"
         self.is_of_study = STUDY in (job.headers or {})
         # Whether a step was refused. The task may catch that exception, and must then not save it as a failure.
         self._is_cut_off = False
@@ -211,7 +212,10 @@ class SavedValues:
 
         def read() -> Saved | None:
             with self._lock:
-                return None if (data := self._read(name)) is None else (data, self._types.find_entry(name, data))
+                data = self._read(name)
+                if data is None:
+                    return None
+                return data, self._types.find_entry(name, data)
 
         saved: Saved | None = self._run_on_first_rank(read)
         return saved
@@ -309,6 +313,7 @@ class SavedValues:
         self._check_cut_off()
 
     def _check_cut_off(self) -> None:
+        """Raise Interrupted if a signal has reached a subprocess, or the study has stopped this call."""
         self._check_signals()
         if self._is_cut_off:
             raise Interrupted("the study has been stopped, so the next run continues this call")

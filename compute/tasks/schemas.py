@@ -26,8 +26,10 @@ def format_schemas(tasks: Iterable[Task[..., Any] | None], outline_length: int) 
     schemas = []
     for task in tasks:
         schema = "" if task is None else _format_schema(task)
-        schemas.append(ANY_ARGUMENTS if schema and len(schema) > min(SCHEMA_MAX, remaining) else schema)
-        remaining -= len(schemas[-1])
+        if schema and len(schema) > min(SCHEMA_MAX, remaining):
+            schema = ANY_ARGUMENTS
+        schemas.append(schema)
+        remaining -= len(schema)
     return schemas
 
 

@@ -5,6 +5,8 @@ error would then return or save a wrong value.
 
 The subprocess may be gone before the worker handles its own signal, so the meter's thread watches the subprocesses.
 A handler for SIGCHLD would be simpler, but would interrupt calls such as `poll` in compiled code.
+
+A "warning" is such a signal other than SIGTERM. An "orphan" is a process that a subprocess has left running.
 """
 
 import math
@@ -43,7 +45,8 @@ class SubprocessWatch:
         self._searched_s = time.monotonic()  # No search is needed until a subprocess has exited.
         # The latest times at which a subprocess was started, was known to exist, and was found to have exited.
         self._start_s = self._alive_s = self._exit_s = -math.inf
-        self._warning = "", -math.inf  # The latest signal other than SIGTERM, and its time.
+        self._warning_name = ""  # The latest signal other than SIGTERM.
+        self._warning_s = -math.inf  # The time of that signal.
         self._warned_calls: list[Running] = []  # The calls that had a subprocess at that time.
         # Whether a subprocess may be running, whether the task has its own SIGTERM handler, and whether SIGTERM has
         # come.
@@ -70,16 +73,22 @@ class SubprocessWatch:
             self._check_warning(number, time.monotonic())
 
     def _check_warning(self, number: int, at_s: float) -> None:
-        if number and at_s > self._warning[1] + SIGNAL_SPREAD_S:  # The pool reports the same signal as the handler.
-            self._warned_calls = _list_task_calls() if at_s < self._alive_s + SIGNAL_SPREAD_S else []
-            self._warning = signal.Signals(number).name, at_s
+        """Record a warning that came at `at_s`, unless `number` is 0. Mark the calls whose subprocess it has ended."""
+        if number and at_s > self._warning_s + SIGNAL_SPREAD_S:  # The pool reports the same signal as the handler.
+            had_subprocess = at_s < self._alive_s + SIGNAL_SPREAD_S
+            self._warned_calls = _list_task_calls() if had_subprocess else []
+            # Set both together, because a signal handler or the meter's thread may run this method at any time.
+            self._warning_name, self._warning_s = signal.Signals(number).name, at_s
             for call in self._warned_calls:
                 call.await_signal = self._wait_for_signal
-        if abs(self._exit_s - self._warning[1]) < SIGNAL_SPREAD_S:
+
+        has_ended_subprocess = abs(self._exit_s - self._warning_s) < SIGNAL_SPREAD_S
+        if has_ended_subprocess:
             for call in self._warned_calls:
-                call.signal = self._warning[0]
+                call.signal = self._warning_name
 
     def _on_start_event(self, event: str, event_args: tuple[Any, ...]) -> None:
+        """Start watching when a subprocess starts, unless only commands are running."""
         if _list_task_calls() or not open_calls:
             self._record_start()
             self._is_watching = True
@@ -130,14 +139,13 @@ class SubprocessWatch:
         """Follow the processes that run in the background, as after `os.system("solver &")`."""
         # Search once after each exit of a subprocess, a short while later.
         if self._searched_s <= self._exit_s < now_s - SIGNAL_SPREAD_S / 2:
-            self._searched_s, self._orphans = now_s, _find_orphans(self._is_in_batch_job)
+            self._orphans = _find_orphans(self._is_in_batch_job)
+            self._searched_s = now_s
 
         # Forget the processes that are gone, and count that as an exit. A pid with a new start time was reused.
         if previous_orphans := self._orphans:
-            self._alive_s, self._orphans = (
-                now_s,
-                {pid: start for pid, start in previous_orphans.items() if _read_start_time(pid) == start},
-            )
+            self._orphans = {pid: start for pid, start in previous_orphans.items() if _read_start_time(pid) == start}
+            self._alive_s = now_s
             if self._orphans != previous_orphans:
                 self._exit_s = now_s
 
@@ -160,14 +168,15 @@ class SubprocessWatch:
         if self._is_in_batch_job:
             # Wait for a fraction of the subprocess's run time, within limits, counted from when it was last alive.
             delay_s = DELAY_MAX_S if self._task_handles_sigterm else DELAY_FRACTION * (self._alive_s - self._start_s)
-            time.sleep(max(0.0, self._alive_s + min(DELAY_MAX_S, max(DELAY_MIN_S, delay_s)) - time.monotonic()))
+            deadline_s = self._alive_s + min(DELAY_MAX_S, max(DELAY_MIN_S, delay_s))
+            time.sleep(max(0.0, deadline_s - time.monotonic()))
             self._poll()
         # `_warned_calls` had a subprocess when the latest warning came. A call's `signal` is set if that has exited.
         surviving_calls = [
             warned_call for warned_call in self._warned_calls if warned_call in open_calls and not warned_call.signal
         ]
         for call in surviving_calls:
-            call.distrust(f"{self._warning[0]} has reached a subprocess")
+            call.distrust(f"{self._warning_name} has reached a subprocess")
 
 
 def _list_task_calls() -> list[Running]:

@@ -41,7 +41,8 @@ def warn(task: Any, text: str) -> None:
 
 def warn_if_wrapped(task: Any) -> None:
     """Warn if the task's name in its module stands for a wrapper around the task, which jobs would bypass."""
-    module_value = getattr(sys.modules.get(task.__module__), "__dict__", {}).get(getattr(task, "__name__", ""), task)
+    variables = getattr(sys.modules.get(task.__module__), "__dict__", {})
+    module_value = variables.get(getattr(task, "__name__", ""), task)
     if module_value is not task and inspect.unwrap(module_value, stop=lambda function: function is task) is task:
         warn(task, "its jobs do not run the decorators above @task: put @task above all other decorators")
 
@@ -125,7 +126,10 @@ def _check_options(task: Any, job_options: Collection[str]) -> None:
     for name, value in task.job_options.items():
         try:
             # Packing an option checks its value.
-            _ = pack_needs({name: value}) if name in NEED_OPTIONS else pack_properties({name: value})
+            if name in NEED_OPTIONS:
+                pack_needs({name: value})
+            else:
+                pack_properties({name: value})
         except InvalidArgument as error:
             raise _make_option_error(task, name, value, error.hint) from error
 

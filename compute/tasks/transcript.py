@@ -80,7 +80,8 @@ class Transcript:
         *lines, rest = text.split("\n")
         if lines:
             lines[0] = partial_line.getvalue() + lines[0]
-            self.add(STDERR * is_stderr + line.rstrip("\r").rpartition("\r")[2] for line in lines)
+            prefix = STDERR if is_stderr else ""
+            self.add(prefix + line.rstrip("\r").rpartition("\r")[2] for line in lines)
         if lines or "\r" in rest.rstrip("\r"):
             partial_line = self._partial_lines[is_stderr] = io.StringIO()
 
@@ -93,7 +94,8 @@ class Transcript:
         """Add whole lines, and schedule a save if the program may not find them in the log."""
         if self._is_full:
             return
-        if (now_s := time.monotonic()) > self._window[0] + BURST_S:
+        window_start_s, _, _ = self._window
+        if (now_s := time.monotonic()) > window_start_s + BURST_S:
             self._window = now_s, self._count, len(self._packed)
 
         for line in lines:
@@ -105,6 +107,7 @@ class Transcript:
             self._count += 1
             self._has_long_line |= len(line) >= LINE_MAX
 
+        # A burst fills half of the log, so twice its lines and bytes would exceed the log.
         _, old_count, old_size = self._window
         self._has_had_burst |= self._exceeds_log(2 * (self._count - old_count), 2 * (len(self._packed) - old_size))
         if self._has_had_burst and self._timer is None and not self._is_closed:
@@ -114,10 +117,12 @@ class Transcript:
             self._timer.start()
 
     def _exceeds_log(self, count: int, size: int) -> bool:
+        """Return whether a job's log would lose something of `count` lines with `size` bytes of this transcript."""
         is_small = count < BUFFER_LINES_MAX - SPARE_LINES and size < BUFFER_BYTES_MAX - SPARE_BYTES
         return not is_small or self._has_long_line or self._is_full
 
     def _stop(self) -> None:
+        """End a transcript that is full with a line that stands for the rest."""
         if not self._is_full:
             self._is_full = True
             self._packed += msgpack.packb(GAP)
@@ -178,7 +183,9 @@ def read_transcript(queue: str, offset: int, details: dict[str, Any]) -> Steps[l
 
 def read_whole_output(queue: str, offset: int, details: dict[str, Any]) -> Steps[list[str]]:
     """Return all lines of a job that are still stored, with a line for each gap. `details` is the job's `job_info`."""
-    log_lines: list[str] = [*[GAP] * bool(details["dropped"]), *details["lines"]]
+    log_lines: list[str] = [*details["lines"]]
+    if details["dropped"]:
+        log_lines.insert(0, GAP)
     if not (lines := (yield from read_transcript(queue, offset, details))):
         return log_lines
 
@@ -188,11 +195,16 @@ def read_whole_output(queue: str, offset: int, details: dict[str, Any]) -> Steps
     tail = [line for line in log_lines[tail_start:] if not line.startswith(NOTE)]
     overlap = _count_overlap([line for line in lines if not line.startswith(NOTE)], tail)
     has_gap = tail_start > 0 and len(tail) > 0 and overlap == 0
-    return [*lines, *[GAP] * has_gap, *tail[overlap:], *warnings]
+    if has_gap:
+        lines.append(GAP)
+    return [*lines, *tail[overlap:], *warnings]
 
 
 def _count_overlap(lines: Sequence[str], log_lines: Sequence[str]) -> int:
     """Return how many lines at the start of a log are the last ones of a transcript. The log may have cut them."""
     ends = [line[: LINE_MAX // 2] for line in lines[-len(log_lines) :]]
     starts = [line[: LINE_MAX // 2] for line in log_lines]
-    return next((count for count in range(min(len(ends), len(starts)), 0, -1) if ends[-count:] == starts[:count]), 0)
+    for count in range(min(len(ends), len(starts)), 0, -1):
+        if ends[-count:] == starts[:count]:
+            return count
+    return 0

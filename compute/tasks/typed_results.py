@@ -5,6 +5,9 @@ whether a result was converted, while all other readers must see only the plain 
 has the mark that `protocol/values.py` describes, which is a msgpack header that is longer than necessary.
 
 A result in plain form has lost classes such as `Counter`. It gets them back wherever it fits the annotation.
+
+A `Converter` describes the annotation. It `needs_rebuilding` if it has a class that is converted for sending, such as a
+dataclass, and `has_choice` if it has a union. Its `named_classes` are those that can be restored, such as named tuples.
 """
 
 from collections import Counter, OrderedDict, defaultdict, deque
@@ -34,6 +37,7 @@ def pack_converted(result: Any, converter: Converter, is_plain: bool) -> bytes:
     With `is_plain`, all other classes are converted too, for a reader that knows only plain forms.
     """
     readings = [_WITH_CLASSES]
+    # Each form to try says whether the value keeps its classes, and which fields of a record it has.
     if is_plain:
         plain, _ = convert_checked(result, converter, _ERROR_LABEL, readings, [(False, "all")], EVERYTHING)
         return values.pack_marked(plain, values.pack_plain)
@@ -67,8 +71,10 @@ class Decoder:
         is_converted = values.is_marked(data)
         # A value that could have a mark but has none was returned as it is. Only `typed` rebuilds it.
         is_plain = not is_converted and _can_be_marked(plain, data)
-        if is_plain and not self._is_typed and not (returns.has_enums and _has_lost_class(plain, data, values.pack)):
-            return _restore(returns, plain, data)
+        if is_plain and not self._is_typed:
+            has_lost_enum = returns.has_enums and _has_lost_class(plain, data, values.pack)
+            if not has_lost_enum:
+                return _restore(returns, plain, data)
 
         pack = values.pack_marked if is_converted else values.pack
         reading = _WITH_CLASSES
@@ -77,8 +83,11 @@ class Decoder:
             reading = PACKED._replace(
                 classes=frozenset({NEWER_FORMS, *(cls.__name__ for cls in returns.named_classes)})
             )
+        if is_plain:
+            reading = reading._replace(is_json=True)
+
         try:
-            return rebuild(returns, plain, _ERROR_LABEL, reading._replace(is_json=True) if is_plain else reading)
+            return rebuild(returns, plain, _ERROR_LABEL, reading)
         except InvalidArgument as error:
             if not is_converted:
                 return _restore(returns, values.unpack(data), data)
@@ -89,8 +98,11 @@ class Decoder:
 
     def result(self, data: bytes, is_whole: bool) -> Any:
         """Return a result with its decimals and enums, or with all its types if `is_whole` is true."""
-        # `merge_parts` takes the decimals and enums from the rebuilt value, and all other parts from the plain value.
-        value = self(data) if is_whole else merge_parts(values.unpack(data), self(data), _pick_decimal_or_enum)
+        if is_whole:
+            value = self(data)
+        else:  # Take the decimals and enums from the rebuilt value, and all other parts from the plain value.
+            value = merge_parts(values.unpack(data), self(data), _pick_decimal_or_enum)
+
         if self.returns is not None and self.returns.has_enums and not self._is_typed and not values.is_marked(data):
             # A `StrEnum` or `IntEnum` in plain form has no mark. A result that does not fit was returned as it is.
             with suppress(InvalidArgument):
@@ -115,7 +127,9 @@ def _restore(returns: Converter, plain: Any, data: bytes) -> Any:
         return restored
     # The task may have returned this very value. A string never becomes an enum then, and a union decides nothing.
     names = [cls.__name__ for cls in returns.named_classes if not issubclass(cls, Enum)]
-    return plain if returns.has_choice else returns.restore(plain, names)
+    if returns.has_choice:
+        return plain
+    return returns.restore(plain, names)
 
 
 def _has_lost_class(plain: Any, data: bytes, pack: Callable[[Any], bytes]) -> bool:
@@ -128,13 +142,16 @@ def _has_lost_class(plain: Any, data: bytes, pack: Callable[[Any], bytes]) -> bo
 
 
 def _pick_decimal_or_enum(plain: Any, value: Any) -> Any:
+    """Return the rebuilt `value` if it is a decimal, an enum member or a set of these, and else its `plain` form."""
     members = value if isinstance(value, set | frozenset) and value else [value]  # Some sets are sent as lists.
     return value if all(isinstance(member, Decimal | Enum) for member in members) else plain
 
 
 def _pick_unless_number(plain: Any, value: Any) -> Any:
     """Keep a number that was given for a Decimal, because an untyped task has received that number."""
-    return plain if isinstance(value, Decimal) and type(plain) is not str else _pick_decimal_or_enum(plain, value)
+    if isinstance(value, Decimal) and type(plain) is not str:
+        return plain
+    return _pick_decimal_or_enum(plain, value)
 
 
 def _pick_equal_enum(plain: Any, value: Any) -> Any:
@@ -149,7 +166,6 @@ def _can_be_marked(plain: Any, data: bytes) -> bool:
         return has_class and len(data) < _UNMARKABLE_LENGTH
     if type(plain) is int:
         return -(1 << 31) <= plain < 1 << 63
-    # A string's length is in characters, each of which takes up to 4 bytes.
-    return type(plain) in (dict, list, str) and len(plain) < (
-        _UNMARKABLE_LENGTH // 4 if type(plain) is str else _UNMARKABLE_LENGTH
-    )
+    if type(plain) is str:
+        return len(plain) < _UNMARKABLE_LENGTH // 4  # Each character takes up to 4 bytes.
+    return type(plain) in (dict, list) and len(plain) < _UNMARKABLE_LENGTH

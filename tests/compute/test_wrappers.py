@@ -162,6 +162,16 @@ def test_the_option_decides_for_an_unclear_wrapper(client, results, positional, 
     assert results(task, *task.submit_many(client, [{"customer": 1}])) == [[seen, report(1)]]
 
 
+@pytest.mark.parametrize("arguments", [{"first": 1}, {"first": 1, "scale": 2}])
+def test_a_wrapper_without_wraps_accepts_the_arguments_that_it_names(client, results, arguments):
+    def decorate(f):
+        return lambda first, *a, scale=1, **k: [Keys(a, k).args, scale, f(first, *a, **k)]
+
+    task = task_of(decorate(report))
+    jobs = task.submit(client, **arguments), *task.submit_many(client, [arguments]), task.submit(client, 1)
+    assert results(task, *jobs) == [task(**arguments), task(**arguments), task(1)]
+
+
 def test_an_unclear_wrapper_accepts_a_job_that_has_only_one_possible_form(client, results):
     task = task_of(wrap(unclear()["object"], lambda first, /, *, last: first + last))
     assert results(task, *task.submit_many(client, [{"first": 1, "last": 2}])) == [[(1,), 3]]

@@ -62,11 +62,13 @@ class WrapperCode:
         steps += [Step("")] * 4  # Every real step can look ahead.
         flow_steps, tested_variables = self._record_direct_uses(steps)
 
-        # Simulate the other steps. A returned value counts as a use. In a helper (`depth` above 0), a value that holds
+        # Simulate the other steps. A returned value counts as a use. In a helper, a value that holds
         # the same variables as the merged result does not, because the helper's caller follows that result.
         flow.run(flow_steps)
         self._result = merge_values(flow.returned)
-        flow.use(*(value for value in flow.returned if not depth or value.holds != self._result.holds), as_key=True)
+        is_helper = depth > 0
+        used_values = [value for value in flow.returned if not is_helper or value.holds != self._result.holds]
+        flow.use(*used_values, as_key=True)
 
         ops = {step.op for step in steps}
         self._record_implied_needs(ops, tested_variables)
@@ -78,7 +80,8 @@ class WrapperCode:
         self.sees_form = bool(flow.needs) or flow.makes_key  # Whether `f(1)` and `f(x=1)` may have different results.
         self.passed = flow.passed  # The variables that `inner` gets unchanged, or None if no call of it was found.
         # If no call of `inner` was found, assume that the order is kept unless the wrapper needs positions.
-        self.keeps_order &= all(flow.in_order or [not self.needs_positions]) and args not in flow.replaced
+        passes_in_order = all(flow.in_order) if flow.in_order else not self.needs_positions
+        self.keeps_order &= passes_in_order and args not in flow.replaced
 
     def _record_direct_uses(self, steps: Sequence[Step]) -> tuple[list[Step], set[str]]:
         """Record the uses of `args` and `kwargs` that can be recognized from the neighbouring steps alone.
@@ -97,8 +100,8 @@ class WrapperCode:
             elif step.op == "ARGS":
                 self._record_additions(previous, following)
             elif step.op == "KWARGS":
-                # A use of one constant key is fully understood, and the method returns False for it.
-                if not self._record_kwargs_use(previous, following):
+                may_read_any_key = self._record_kwargs_use(previous, following)
+                if not may_read_any_key:  # A use of one constant key is fully understood.
                     flow_steps[index] = _OTHER_VALUE
             else:
                 self._record_supplied(previous, step, following)
@@ -151,13 +154,16 @@ class WrapperCode:
         bound = dict(zip(parameters.args[:positional_count], arguments, strict=False))
         names = {value.holds: name for name, value in bound.items() if value.holds}
         # Without spreading, exactly two arguments must hold variables, and they must hold different ones.
-        if self._depth == _DEPTH_MAX or not (
-            is_spread or len(names) == sum(bool(value.holds) for value in arguments) == 2
-        ):
+        gets_each_once = len(names) == 2 and sum(bool(value.holds) for value in arguments) == 2
+        if self._depth == _DEPTH_MAX or not (is_spread or gets_each_once):
             return None
 
-        args, kwargs = (parameters.varargs, parameters.varkw) if is_spread else (names[ARGS], names[KWARGS])
-        if is_spread:
+        args: str | None
+        kwargs: str | None
+        if not is_spread:
+            args, kwargs = names[ARGS], names[KWARGS]
+        else:
+            args, kwargs = parameters.varargs, parameters.varkw
             # The helper's keyword-only parameters take keys from `kwargs`. If it lacks `*args` or `**kwargs`, it
             # accepts further arguments in only one form.
             self.keys.update(parameters.args[positional_count:])
@@ -213,7 +219,8 @@ class WrapperCode:
         name = key.value if key.op == "VALUE" and type(key.value) is str else None
         if removes:
             self.consumed.add(name)
-        if name is None or not (adds or removes or action in ("get", "BINARY_SUBSCR")):
+        reads = action in ("get", "BINARY_SUBSCR")
+        if name is None or not (adds or removes or reads):
             # The key is computed, or the action is not a simple access to one key.
             self.adds_unknown |= adds or action == "update"
             if adds or removes or action == "update":
@@ -259,13 +266,15 @@ def _count_leading_arguments(steps: Sequence[Step]) -> int:
     `steps` starts right after the step that loads the function. Return 0 if no such call follows.
     """
     depth = count = 0  # `depth` is the number of values on the stack above the function.
-    # Skip the placeholder that Python pushes after some loads of a function. Without one, start at the index 0.
-    # (The comparison gives True or False, which count as 1 and 0.)
-    for index, step in enumerate(steps[steps[0].op == "PUSH_NULL" :], steps[0].op == "PUSH_NULL"):
+    # Skip the placeholder that Python pushes after some loads of a function.
+    start = 1 if steps[0].op == "PUSH_NULL" else 0
+    for index, step in enumerate(steps[start:], start):
         # In `f(db, *args)`, the leading values are put into a list, which is then extended with `args`.
         if step.op == "BUILD_LIST" and (steps[index + 1].op, steps[index + 2].op) == ("ARGS", "LIST_EXTEND"):
             return min(depth, _get_sequence_length(step))
-        depth += step.effect - (step.op == "JUMP_FORWARD")  # Only one branch of `a if b else c` leaves a value.
+        depth += step.effect
+        if step.op == "JUMP_FORWARD":  # Only one branch of `a if b else c` leaves a value.
+            depth -= 1
         # The function has been called or consumed otherwise.
         if depth <= 0 and "JUMP" not in step.op and step.op != "POP_TOP":
             return count if step.op == STAR_CALL else 0
@@ -324,12 +333,11 @@ def _iter_variable_steps(
         # STORE_FAST_LOAD_FAST stores its first variable, and loads its second.
         is_store = op.startswith("STORE") and not (index and "LOAD" in op)
         if is_store:
-            # The fields of a step are its op, its value, its effect on the stack depth, and the variable's name.
-            yield Step("REBIND" if name in roles else "STORE", None, -1, name)
+            yield Step("REBIND" if name in roles else "STORE", effect=-1, name=name)
         elif "CLEAR" in op or ("FAST" in op and name in (*code.co_cellvars, *code.co_freevars)):
             # The instruction does not read the variable: it loads a closure's cell, or saves the variable around a
             # comprehension.
-            yield Step("CELL", None, 1, name)
+            yield Step("CELL", effect=1, name=name)
         else:
             yield Step(roles.get(name, "VALUE"), known_values.get(name), load_effect, name)
 

@@ -62,11 +62,13 @@ class WrapperChain:
 
         # This is a decorator's wrapper. If it declares a signature of its own, that signature wins.
         self.is_wrapped = True
-        parameters = parameters if body is None else self._read_through_wrapper(function, body, inner, parameters)
-        declared = signature_of(function) if hasattr(function, "__signature__") else inherited
-        if _summarize_signature(declared) == _summarize_signature(inherited):
-            return parameters
-        return [*declared.parameters.values()]
+        if body is not None:
+            parameters = self._read_through_wrapper(function, body, inner, parameters)
+        if hasattr(function, "__signature__"):
+            declared = signature_of(function)
+            if _summarize_signature(declared) != _summarize_signature(inherited):
+                return [*declared.parameters.values()]
+        return parameters
 
     def _record_undeclared_wrapper(self, function: Any, body: FunctionType, parameters: list[Parameter]) -> None:
         """Add a callable to `wrappers` if it passes on its `*args` like a wrapper that lacks `functools.wraps`."""
@@ -182,19 +184,21 @@ def _merge_parameters(
     extra_names = sorted(used_keys - passed_names - declared.keys())
 
     # Keep the inner parameters that the wrapper passes on or declares. Those that it may supply become optional.
-    kept = [
-        make_optional(p) if p.name in code.supplied or (code.adds_unknown and p.default is p.empty) else p
-        for p in inner
-        if p.name in passed_names or p.name in declared
-    ]
+    visible = []
+    for parameter in inner:
+        if parameter.name in passed_names or parameter.name in declared:
+            is_required = parameter.default is parameter.empty
+            may_be_supplied = parameter.name in code.supplied or (code.adds_unknown and is_required)
+            visible.append(make_optional(parameter) if may_be_supplied else parameter)
 
     # A wrapper with `**kwargs` alone gets all arguments by name, unless it has a required positional one of its own.
     positional = [p for p in declared.values() if p.kind in BY_POSITION]
-    if kwargs and not args and all(p.name in inner_names or p.default is not p.empty for p in positional):
+    requires_own_argument = any(p.name not in inner_names and p.default is p.empty for p in positional)
+    if kwargs and not args and not requires_own_argument:
         declared = {name: _make_keyword_only(p) for name, p in declared.items()}
     keywords = {name for name, p in declared.items() if p.kind is p.KEYWORD_ONLY}
     code.keys |= keywords
-    return _append_extra_keywords(_order_parameters(kept, declared, keywords), extra_names, code, kwargs)
+    return _append_extra_keywords(_order_parameters(visible, declared, keywords), extra_names, code, kwargs)
 
 
 def _order_parameters(inner: list[Parameter], declared: dict[str, Parameter], keywords: set[str]) -> list[Parameter]:
@@ -227,10 +231,12 @@ def _append_extra_keywords(
 
 
 def _summarize_signature(signature: inspect.Signature) -> list[tuple[str, bool]]:
+    """Return the name of each parameter, and whether it is required."""
     return [(name, parameter.default is parameter.empty) for name, parameter in signature.parameters.items()]
 
 
 def _make_keyword_only(parameter: Parameter) -> Parameter:
+    """Return a parameter as keyword-only, unless it is `**kwargs`, whose kind is the only greater one."""
     return parameter.replace(kind=max(parameter.kind, Parameter.KEYWORD_ONLY))
 
 

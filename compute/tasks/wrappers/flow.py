@@ -13,7 +13,7 @@ import re
 import sys
 from collections.abc import Callable, Sequence
 from functools import partial
-from types import FunctionType, MemberDescriptorType, MethodType
+from types import BuiltinFunctionType, FunctionType, MemberDescriptorType, MethodType
 from typing import Any, Final, NamedTuple
 
 ARGS: Final = frozenset({"ARGS"})
@@ -82,10 +82,11 @@ class Flow:
         library.
         """
         for value in values:
-            if value.holds != BOTH or not (as_key or value.is_text or self._is_library):
+            is_harmless = value.holds == BOTH and (as_key or value.is_text or self._is_library)
+            if not is_harmless:
                 self.needs |= value.holds
-            else:
-                self.makes_key |= not self._is_library
+            elif not self._is_library:
+                self.makes_key = True
 
     def run(self, steps: Sequence[Step]) -> None:
         """Simulate the steps in order on a model of the stack, and record how they use the variables."""
@@ -137,13 +138,15 @@ class Flow:
             return [Value(name=getattr(function.constant, "co_name", function.name))]
         if op in ("COPY", "SWAP"):
             operands = self._pop(value)
-            return [*operands, operands[0]] if op == "COPY" else [operands[-1], *operands[1:-1], operands[0]]
+            if op == "COPY":
+                return [*operands, operands[0]]
+            return [operands[-1], *operands[1:-1], operands[0]]
 
         # Steps that iterate. An item holds the same variables as the collection that it comes from or goes into.
         if op in ("FOR_ITER", "UNPACK_SEQUENCE", "UNPACK_EX"):
             iterable = merge_values(self._pop(1))
-            # Iterating counts as a use only if the value holds both variables. Otherwise the list is empty.
-            self.use(*[iterable] * (iterable.holds == BOTH))
+            if iterable.holds == BOTH:  # Iterating over one of the variables is no use yet.
+                self.use(iterable)
             return [iterable] * (1 + effect)
         if op == "GET_ITER":  # Since Python 3.15, an iterator takes two places.
             return [merge_values(self._pop(1))] * (1 + effect)
@@ -160,7 +163,11 @@ class Flow:
             return [_UNKNOWN] * effect
         if op.startswith((*_WITHOUT_RESULT, "RETURN")):
             # Only one branch of `a if b else c` leaves a value, and the last round of a loop leaves none.
-            operand_count = (op == "JUMP_FORWARD") - (op == "END_FOR") - effect
+            operand_count = -effect
+            if op == "JUMP_FORWARD":
+                operand_count += 1
+            elif op == "END_FOR":
+                operand_count -= 1
             self._consume(step, self._pop(operand_count))
             return []
         return [self._compute_result(step, self._pop(1 - effect))]
@@ -169,29 +176,33 @@ class Flow:
         """Record the effect of a step that leaves no result, such as an assignment, a return or a jump."""
         if step.op == "STORE":
             (new_value,) = operands
-            old_value = self._variables.get(step.name)
-            # Jumps are not followed, so either assignment may be the one that counts. If the new value lacks a variable
-            # that the old one holds, merge them. Both count as used, unless the new value holds nothing.
-            if old_value is not None and old_value.holds - new_value.holds:
-                self.use(*[old_value, new_value] * bool(new_value.holds), as_key=True)
-                new_value = merge_values([old_value, new_value])
-            # The constant is known only if all assignments agree on it.
-            is_ambiguous = old_value is not None and old_value.constant is not new_value.constant
-            self._variables[step.name] = new_value._replace(
-                name="", constant=None if is_ambiguous else new_value.constant
-            )
+            self._assign(step.name, new_value)
         elif step.op == "RETURN_VALUE":
             self.returned += operands
         elif step.op in ("STORE_SUBSCR", "DELETE_SUBSCR"):
             # The last operand is the subscript.
             self.use(*operands[:-1])
             self.use(operands[-1], as_key=True)
-        elif step.op not in ("POP_TOP", "POP_ITER", "END_FOR") and not (step.op == "REBIND" and operands[0].is_whole):
-            # The value is not simply dropped. REBIND, an assignment to `args` or `kwargs`, is harmless only if it keeps
-            # the variable whole.
-            self.use(*operands)
-            if step.op == "REBIND":
+        elif step.op == "REBIND":
+            # An assignment to `args` or `kwargs` is harmless only if it keeps the variable whole.
+            if not operands[0].is_whole:
+                self.use(*operands)
                 self.replaced.add(step.name)
+        elif step.op not in ("POP_TOP", "POP_ITER", "END_FOR"):  # These simply drop the value.
+            self.use(*operands)
+
+    def _assign(self, name: str, new_value: Value) -> None:
+        """Record an assignment to a local name. Jumps are not followed, so an earlier one may still count."""
+        old_value = self._variables.get(name)
+        # If the new value lacks a variable that the old one holds, merge them.
+        if old_value is not None and old_value.holds - new_value.holds:
+            if new_value.holds:
+                self.use(old_value, new_value, as_key=True)
+            new_value = merge_values([old_value, new_value])
+
+        # The constant is known only if all assignments agree on it.
+        is_ambiguous = old_value is not None and old_value.constant is not new_value.constant
+        self._variables[name] = new_value._replace(name="", constant=None if is_ambiguous else new_value.constant)
 
     def _compute_result(self, step: Step, operands: Sequence[Value]) -> Value:
         """Return what is known about the result of a step that is not a call.
@@ -212,9 +223,8 @@ class Flow:
         if op in ("LIST_EXTEND", "DICT_MERGE"):  # [db, *args] or {**kwargs}
             # The operands are the collection that is being built and the one that is unpacked into it.
             # The result is still a whole variable if exactly one operand holds anything, and that operand is whole.
-            return result._replace(
-                is_whole=[operand.is_whole for operand in operands if operand.holds] == [True], items=first.items
-            )
+            carriers = [operand for operand in operands if operand.holds]
+            return result._replace(is_whole=len(carriers) == 1 and carriers[0].is_whole, items=first.items)
         if op.startswith("FORMAT") or (op == "BINARY_OP" and type(first.constant) is str):  # f"{args}" or "%s" % args
             # FORMAT has the value and perhaps a format specification. In the first special case of BINARY_OP, the left
             # operand is a known string.
@@ -330,9 +340,10 @@ def library_of(function: Any) -> str:
         module = function.__globals__.get("__name__")
     elif function is None or type(function) is partial:
         module = ""
-    else:
-        # A class or a built-in function names its own module. For a callable object, ask its class.
-        module = (function if issubclass(type(function), (type, type(len))) else type(function)).__module__
+    elif issubclass(type(function), (type, BuiltinFunctionType)):
+        module = function.__module__
+    else:  # A callable object belongs to the module of its class.
+        module = type(function).__module__
     return str(module).partition(".")[0]
 
 
