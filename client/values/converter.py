@@ -156,6 +156,11 @@ class Converter:
         """The lost classes that the annotation mentions, even in a dataclass."""
         return frozenset().union(*(part.lost_classes for part in self._walk()))
 
+    def mentions_class_of(self, value: Any) -> bool:
+        """Return whether any part of the annotation names a value's class, other than by a built-in base."""
+        parts = (part for part in self._walk() if part.cls not in (Any, *SCALARS, *TIMES))
+        return any(part.is_instance(value) or type(value) in map(type, part.options) for part in parts)
+
     @cached_property
     def has_decimals(self) -> bool:
         """Whether the annotation mentions `Decimal`. Only then should its JSON be parsed with `parse_exactly`."""

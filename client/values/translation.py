@@ -12,7 +12,7 @@ import typing
 from collections import defaultdict, deque
 from collections.abc import Callable
 from contextlib import suppress
-from datetime import datetime, timedelta
+from datetime import date, datetime, timedelta
 from decimal import Decimal
 from enum import Enum
 from functools import partial
@@ -379,7 +379,7 @@ def _read_union(converter: Converter, reading: Reading, plain: Any) -> Any:
     if sum(cls.__name__ in reading.classes for cls in subclasses) > 1:  # A wrong choice is worse than a dictionary.
         reading = reading._replace(classes=(NEWER_FORMS,) if NEWER_FORMS in reading.classes else ())
 
-    for member in sorted(members, key=partial(_rank, reading, plain)):
+    for member in sorted(members, key=partial(_rank, converter, reading, plain)):
         with suppress(ValueError):
             value = _read(member, reading, plain, is_member=True)
             # A member such as an unknown class accepts every value, but must not take another member's value.
@@ -399,7 +399,7 @@ def _is_unknown_class(converter: Converter) -> bool:
     return converter.check is None and converter.cls is not Any and _choose_reader(converter) is _read_other
 
 
-def _rank(reading: Reading, plain: Any, member: Converter) -> tuple[bool, ...]:
+def _rank(union: Converter, reading: Reading, plain: Any, member: Converter) -> tuple[bool, ...]:
     """Return the sort key of a union's member. Plain members come first, so a string stays one for `UUID | str`."""
     cls = member.cls
     is_own_class = type(plain) is cls and cls.__module__ != "builtins"
@@ -408,11 +408,14 @@ def _rank(reading: Reading, plain: Any, member: Converter) -> tuple[bool, ...]:
     is_unlikely = (
         (cls is timedelta and type(plain) is str and (reading.is_event or not reading.is_json))
         or (cls in COLLECTIONS and type(plain) is not cls)
+        or (cls in SEQUENCES and type(plain) is str and reading.is_written)
         or (is_typed_dict(cls) and not (isinstance(plain, dict) and find_required_keys(cls) <= plain.keys()))
     )
     is_converted = member.needs_rebuilding or cls in TIMES or _is_unknown_class(member)
     # A `Counter` would take the dictionary of a dataclass, and `datetime` would read a date as midnight.
-    is_greedy = cls is datetime and reading.is_written
+    has_date = any(other.cls is date for other in union.members)
+    may_be_date = has_date and type(plain) is str and len(plain) <= len("2030-01-31")
+    is_greedy = cls is datetime and reading.is_written and may_be_date
     return not is_own_class, not is_named, is_unlikely, cls in DICT_SUBCLASSES, is_converted, is_greedy
 
 

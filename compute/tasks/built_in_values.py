@@ -8,11 +8,12 @@ A `Converter` describes one annotation: its class `cls`, the `members` of a unio
 """
 
 import gc
+from collections import Counter
 from datetime import datetime
 from typing import Any, Final
 
 from ...client.values.converter import TIMES, Converter
-from ...client.values.plain_values import BUILT_INS, SCALARS
+from ...client.values.plain_values import BUILT_INS, SCALARS, iterate_parts
 from ...common.library_values import get_loaded_class, is_numpy_scalar, to_built_in
 
 LEVELS_MAX: Final = 6  # This ends the search in a list that contains itself.
@@ -27,8 +28,11 @@ def simplify(converter: Converter, value: Any) -> Any:
         # A member that names the value's own class wins, so a path stays a path for `str | Path`.
         own_members = [member for member in converter.members if type(value) is member.cls or member.cls is Any]
         own_members += [member for member in converter.members if member.check is None and member.is_instance(value)]
-        candidates = (simplify(member, value) for member in own_members or converter.members)
-        return next((candidate for candidate in candidates if candidate is not value), value)
+        for member in own_members or converter.members:
+            simplified = simplify(member, value)
+            if simplified is not value and not _loses_mentioned_class(converter, value, simplified):
+                return simplified
+        return value
 
     has_no_parts = converter.cls in SCALARS or converter.cls in TIMES
     if has_no_parts or (converter.options and not converter.needs_rebuilding):
@@ -38,6 +42,15 @@ def simplify(converter: Converter, value: Any) -> Any:
             return built_in
         return value
     return converter.replace_parts(value, simplify)
+
+
+def _loses_mentioned_class(union: Converter, value: Any, simplified: Any) -> bool:
+    """Return whether one member has dropped a class that another member asks for, as in `list[str] | list[Path]`."""
+    if len(union.members) == 1:
+        return False
+    lost_classes = Counter(map(type, iterate_parts(value))) - Counter(map(type, iterate_parts(simplified)))
+    examples = {type(part): part for part in iterate_parts(value) if type(part) in lost_classes}
+    return any(map(union.mentions_class_of, examples.values()))
 
 
 def _is_flat(converter: Converter, value: Any) -> bool:

@@ -3,6 +3,7 @@
 import enum
 import typing
 from collections import Counter, OrderedDict
+from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import date, datetime, timedelta
 from decimal import Decimal
@@ -58,6 +59,9 @@ class Alarm(typing.TypedDict):
 
 CASES = [
     (datetime | date, date(2026, 1, 2)),
+    (datetime | date, datetime(2026, 1, 2, 3, 4)),
+    (datetime | Path, datetime(2026, 1, 2, 3, 4)),
+    (datetime | Sequence, datetime(2026, 1, 2, 3, 4)),
     (timedelta | Decimal, Decimal("1.10")),
     (date | Level, Level.LOW),
     (Fraction | Order, Order(7)),
@@ -118,3 +122,28 @@ def test_a_member_of_an_enum_fits_a_union_inside_an_alias(broker, client):
     job = name.submit(client, Level.HIGH)
     broker.run_tasks("levels", name)
     assert job.result(60) == repr(Level.HIGH)
+
+
+class Rank(enum.IntEnum):
+    FIRST = 1
+
+
+type Ranks = Rank | list[Ranks]
+
+
+@pytest.mark.parametrize(
+    ("annotation", "value"),
+    [
+        (list[float] | list[Rank], [Rank.FIRST]),
+        (tuple[float, ...] | Ranks, [Rank.FIRST, [Rank.FIRST]]),
+        (list[str] | list[Path], [Path("runs")]),
+    ],
+)
+def test_an_item_keeps_a_class_that_another_member_of_the_union_names(broker, client, annotation, value):
+    @task(queue="items", name="items")
+    def show(items: annotation) -> str:
+        return repr(items)
+
+    job = show.submit(client, value)
+    broker.run_tasks("items", show)
+    assert job.result(60) == repr(value)

@@ -161,6 +161,7 @@ class {name}(pydantic.BaseModel, arbitrary_types_allowed=True, {draw.options("fr
 """
     use = f"{name}(item=v.item, low=8, high=9).model_dump(exclude={{'item'}})"
     is_promised = "serializer" not in method  # A model has to validate to the same value again.
+    item = item._replace(annotated="")  # The model's own validation has decided the class of its field.
     return around(item, Value(f"{name}(item={item.expression})", name, text, use, is_promised))
 
 

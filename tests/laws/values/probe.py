@@ -19,7 +19,8 @@ def describe(value, is_json=False):
     kind = type(value)
     if isinstance(value, datetime.datetime | datetime.time):
         # pydantic has its own class for a fixed offset, so only the names of zones are compared.
-        details = getattr(value.tzinfo, "key", None), getattr(value, "unit", None), not is_json and value.fold
+        has_fold = not (is_json or isinstance(value.tzinfo, datetime.timezone))  # A fixed offset repeats no hour.
+        details = getattr(value.tzinfo, "key", None), getattr(value, "unit", None), has_fold and value.fold
         return f"{kind.__name__} {value.isoformat()} {details}"
     if (parts := _list_parts(value)) is None:
         return f"{kind.__name__} {value!r}"
