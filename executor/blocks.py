@@ -2,6 +2,12 @@
 
 A block is a job whose body has the flag `block`, and whose only argument is a list with the arguments of its calls.
 Whatever a block has not run, for example because a call has crashed the worker, is submitted again as single jobs.
+
+A block's result has three parts: a list with an entry for each call that it has run, the results that are still
+serialized, and the exceptions. The last two are dictionaries by the number of the call.
+
+A *template* is a job that has its headers and options, but not yet its body. `used_values` collects the ids of the
+large values that are stored for a block, so that they can be released after it.
 """
 
 import io
@@ -38,6 +44,7 @@ def _submit_nothing(first: int) -> list[JobFuture]:
 
 class _BlockCall(Call):
     def settle(self, outcome: JobOutcome) -> None:
+        """Resolve the future. A dead block counts as one that has run no call, so that its calls become single jobs."""
         if outcome.status == JobStatus.DEAD and kind_of(outcome.data) != INITIALIZER_FAILED:
             self.succeed(([], {}, {}))
         else:
@@ -56,20 +63,21 @@ class BlockFuture(JobFuture):
         self._submit_singles = submit_singles
 
     def set_result(self, result: Any) -> None:
-        if len(result[0]) < self.count and not self._call.is_withdrawn and not self.done():
-            self.single_futures = self._submit_singles(len(result[0]))
+        """Submit the calls that the block has not run as single jobs, unless it was cancelled, and set the result."""
+        run_count = len(result[0])
+        if run_count < self.count and not self._call.is_withdrawn and not self.done():
+            self.single_futures = self._submit_singles(run_count)
         self._submit_singles = _submit_nothing  # It refers to the arguments of all calls.
         super().set_result(result)
 
     def results(self, timeout: float | None) -> Iterable[Any]:
         """Wait for the block, and return the results of the calls that it has run. A failed call raises in its turn."""
+        results: list[Any]
         results, packed, errors = self.result(timeout)
         is_complete = len(results) + len(self.single_futures) == self.count
-        return (
-            results
-            if is_complete and not packed and not errors
-            else self._decode_results(results, packed, errors, is_complete)
-        )
+        if is_complete and not packed and not errors:
+            return results
+        return self._decode_results(results, packed, errors, is_complete)
 
     def _decode_results(
         self, results: list[Any], packed: dict[int, bytes], errors: dict[int, bytes], is_complete: bool
@@ -83,8 +91,7 @@ class BlockFuture(JobFuture):
         load: Callable[[bytes], Any] = pickle.loads if call.is_pickled else values.unpack
         for number, value in enumerate(results):
             if number in errors:
-                # Wrap the error in the outcome of a dead job, so that it is raised as the error of a single job would
-                # be.
+                # Wrap the error in the outcome of a dead job, so that it is raised like the error of a single job.
                 outcome = JobOutcome(call.reader.queue, call.receipt.wait(), JobStatus.DEAD, errors[number], None)
                 assert outcome.error is not None
                 raise exception_of(outcome, outcome.error, call.is_pickled, None)
@@ -93,15 +100,15 @@ class BlockFuture(JobFuture):
             raise CancelledError
 
 
-class _NotPlain(Exception):
+class _NotBuiltin(Exception):
     """Interrupts a `_BuiltinPickler`."""
 
 
-class _PlainPickler(pickle.Pickler):
+class _BuiltinPickler(pickle.Pickler):
     """A pickler for built-in data, which cannot refer to the program's code."""
 
     def reducer_override(self, obj: Any) -> Any:
-        raise _NotPlain
+        raise _NotBuiltin
 
 
 class Blocks:
@@ -126,7 +133,7 @@ class Blocks:
         `is_ready` says that all arguments already exist. Otherwise taking the next call may change the arguments of an
         earlier one. `begun` holds the futures of this `map` whose results have not been read.
         """
-        used_values = list[str]()  # The ids of the large values that are stored for this block, and released after it.
+        used_values = list[str]()
         items = list[Any]()
         try:
             self._collect(map(tuple, islice(calls, self._size)), is_ready, items, used_values)
@@ -155,8 +162,10 @@ class Blocks:
         for args in calls:
             if not self._is_pickled:
                 items.append(values.pack([*args]))
+            elif NUMBERS.issuperset(map(type, args)):
+                items.append(args)
             else:
-                items.append(args if NUMBERS.issuperset(map(type, args)) else self._pickle_arguments(args, used_values))
+                items.append(self._pickle_arguments(args, used_values))
 
     def _pickle_arguments(self, args: tuple[Any, ...], used_values: list[str]) -> bytes | list[Any]:
         """Return the pickled arguments of one call.
@@ -164,14 +173,14 @@ class Blocks:
         Small built-in data becomes plain bytes. Anything else is packed into a list, as for a single job, and the ids
         of its stored large values are added to `used_values`.
         """
-        with suppress(_NotPlain, RecursionError):
-            _PlainPickler(file := io.BytesIO(), pickle.HIGHEST_PROTOCOL).dump((args, {}))
+        file = io.BytesIO()
+        with suppress(_NotBuiltin, RecursionError):
+            _BuiltinPickler(file, pickle.HIGHEST_PROTOCOL).dump((args, {}))
             if file.tell() < LARGE_BYTES:
                 return file.getvalue()
 
-        body, template = self._maker.body_of(
-            self._spec, self._function, self._prepared, args, {}, new_values := list[str]()
-        )
+        new_values = list[str]()
+        body, template = self._maker.body_of(self._spec, self._function, self._prepared, args, {}, new_values)
         used_values += new_values
         self._has_code |= (template.header or {}).get(TASK) == VERSIONED_CALL
         packed: list[Any] = body["arguments"]
@@ -182,24 +191,24 @@ class Blocks:
 
         The ids of further stored large values are added to `used_values`.
         """
-        body, template = self._maker.body_of(
-            self._spec, self._function, self._prepared, (items,), {}, new_values := list[str]()
-        )
+        new_values = list[str]()
+        body, template = self._maker.body_of(self._spec, self._function, self._prepared, (items,), {}, new_values)
         used_values += new_values
+
         # The job's header lists the stored values that it needs, and says if it depends on this version of Python.
+        header = template.header
         if used_values or self._has_code:
-            header = self._maker.program.add_value_ids(template.header or {}, used_values)
-            template = template._replace(header=header | ({TASK: VERSIONED_CALL} if self._has_code else {}))
-        template = template._replace(
-            header=self._maker.with_name(template.header, self._spec, self._function, self._prepared)
-        )
+            header = self._maker.program.add_value_ids(header or {}, used_values)
+            if self._has_code:
+                header = header | {TASK: VERSIONED_CALL}
+        template = template._replace(header=self._maker.with_name(header, self._spec, self._function, self._prepared))
 
         # The future gets a function that resubmits the calls that the block has not run.
         make_future = partial(BlockFuture, len(items), partial(self._submit_singles, body, template, items))
         packed = self._maker.pack_body({**body, "block": True})
         # After one crash, the calls become single jobs. More attempts would only repeat the calls before the crash.
         job = template._replace(body=packed, args={**template.args, "max_failures": 1})
-        return self._reader.submit(job, self._maker.options.pickled_results, begun, None, make_future)
+        return self._reader.submit(job, self._maker.options.pickled_results, begun, make=make_future)
 
     def _submit_singles(
         self, body: dict[str, Any], template: PackedJob, items: list[Any], first: int
@@ -207,23 +216,26 @@ class Blocks:
         """Submit the calls of a block from the number `first` on as single jobs. This needs no lock of the executor."""
         futures = []
         for item in items[first:]:
-            if not self._is_pickled:
-                # The block's last argument is the list of all items. Replace it with the arguments of this call.
-                call_fields: dict[str, Any] = {"args": [*body["args"][:-1], *values.unpack(item)]}
-            else:
-                # An item is a tuple of numbers, a plain pickle, or the complete list from `_pickle_arguments`.
-                data = pickle.dumps((item, {})) if type(item) is tuple else item
-                # Give plain bytes the form of such a list: the pickle, followed by two lists that are empty for
-                # built-in data.
-                call_fields = {"arguments": [data, [], []] if type(data) is bytes else data}
-            job = template._replace(body=self._maker.pack_body(body | call_fields))
+            job = template._replace(body=self._maker.pack_body(body | self._make_argument_fields(body, item)))
             futures.append(self._reader.submit(job, self._maker.options.pickled_results))
         return futures
 
+    def _make_argument_fields(self, block_body: dict[str, Any], item: Any) -> dict[str, Any]:
+        """Return the fields that turn the body of a block into that of a single job for one of its items."""
+        if not self._is_pickled:
+            # The block's last argument is the list of all items. Replace it with the arguments of this call.
+            return {"args": [*block_body["args"][:-1], *values.unpack(item)]}
+
+        if type(item) is tuple:  # The arguments are numbers, which `_collect` has not pickled.
+            item = pickle.dumps((item, {}))
+        if type(item) is bytes:  # A pickle of built-in data has no buffers and no nested pickles.
+            item = [item, [], []]
+        return {"arguments": item}
+
     def _release(self, used_values: list[str], block: Any) -> None:
         """Release the stored values of a block once its single jobs, if it has any, are done too."""
-        for future in block.single_futures[-1:]:
+        if block.single_futures:
             # Each job holds its values at the broker, and the last job is sent after all others.
-            future.add_done_callback(lambda _: self._maker.release(used_values))
-        if not block.single_futures:
+            block.single_futures[-1].add_done_callback(lambda _: self._maker.release(used_values))
+        else:
             self._maker.release(used_values)

@@ -56,7 +56,9 @@ class QueueAccess:
 
     def with_code(self, spec: JobSpec) -> JobSpec:
         """Upload the code of a task with `bundle=True`, and return the spec with headers that refer to the code."""
-        return self.connection.run(self._client._upload_code(spec)) if "bundle" in spec.features else spec
+        if "bundle" not in spec.features:
+            return spec
+        return self.connection.run(self._client._upload_code(spec))
 
     def open_stored_results(self) -> StoredResults:
         return self._client._get_stored_results(self.name)
@@ -88,7 +90,7 @@ class TaskAccess:
 
 
 def incarnation_of(receipt: Receipt) -> str | None:
-    """Return the incarnation of the queue that has stored a job."""
+    """Return the id that tells the queue that has stored a job from an earlier queue with the same name."""
     return receipt._batch.answer.get(INCARNATION)
 
 

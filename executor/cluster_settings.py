@@ -1,4 +1,8 @@
-"""The program's side of `Executor.cluster`: its settings, and the test of whether a call can fit on its nodes."""
+"""The program's side of `Executor.cluster`: its settings, and the test of whether a call can fit on its nodes.
+
+Each worker of a node has an equal *share* of its cores, GPUs and memory. A call or an MPI rank that needs more takes
+several shares. An *allocation* is a batch job that the executor requests from a login node.
+"""
 
 import os
 import shlex
@@ -52,15 +56,26 @@ class Nodes(NamedTuple):
         if self.room.ranks is None:
             return 1
         shares_per_rank = ranks_for(needs, self.room.ranks, self.room)
-        count = -(-max(1, needs.ranks) // max(1, self.room.ranks // shares_per_rank))
-        return min(count, self.most) if shares_per_rank == 1 and needs.ranks <= self.ranks else count
+        ranks_per_node = max(1, self.room.ranks // shares_per_rank)
+        count = -(-max(1, needs.ranks) // ranks_per_node)  # This division rounds up.
+
+        # `room` describes the smallest node, so a call may fit on all nodes together although `count` is higher.
+        fits_on_all_nodes = shares_per_rank == 1 and needs.ranks <= self.ranks
+        return min(count, self.most) if fits_on_all_nodes else count
 
     def find_misfit(self, needs: Needs, limit_ms: int) -> InvalidArgument | None:
         """Return the error for a call that can never run on these nodes, or None."""
+        return (
+            self._find_lack_of_resources(needs) or self._find_lack_of_nodes(needs) or self._find_lack_of_time(limit_ms)
+        )
+
+    def _find_lack_of_resources(self, needs: Needs) -> InvalidArgument | None:
+        """Return the error for a call that needs more cores, GPUs or memory than a node has, or None."""
         room = self.room
-        is_in_job = self.is_in_job
-        # A pool gives GPUs only to ranks that have them to themselves.
-        gpus = room.gpus // room.ranks if needs.ranks and room.gpus and room.ranks else room.gpus
+        gpus = room.gpus
+        if needs.ranks and room.gpus and room.ranks:  # A pool gives GPUs only to ranks that have them to themselves.
+            gpus = room.gpus // room.ranks
+
         # Each row has the call's need, what a node has (None if unknown), the option's name, and the setting to raise.
         amounts = (
             (needs.cores, room.cores, "cores", "cpus"),
@@ -68,36 +83,45 @@ class Nodes(NamedTuple):
             (needs.memory_bytes, room.memory_bytes, "memory", "node_memory"),
         )
         for need, available, name, setting in amounts:
-            if available is not None and need > available:
-                need_text, available_text = (
-                    size_text(amount) if name == "memory" else amount for amount in (need, available)
-                )
-                hint = "request more for the batch job" if is_in_job else f"raise {setting}"
-                hint += ", or set node_ranks to the number of GPUs" * (is_in_job and name == "gpus")
-                return InvalidArgument(
-                    f"a call needs {name}={need_text}, and a node can give it {available_text}", hint
-                )
-
-        if (nodes := self.count_nodes_for(needs)) > self.most:
-            limit_text = f"this batch job has {self.most}" if is_in_job else f"max_nodes is {self.most}"
-            return InvalidArgument(
-                f"a call with ranks={needs.ranks} needs {nodes} nodes of {room.ranks} ranks, and {limit_text}",
-                "request more nodes or CPUs for the batch job" if is_in_job else "raise max_nodes or cpus",
-            )
-
-        if limit_ms and room.time_ms is not None and rounded_ms(limit_ms) > room.time_ms:
-            limit = duration_text(limit_ms)
-            remaining = duration_text(room.time_ms)
-            message = (
-                f"a call has a time_limit of {limit}, and an allocation has {remaining} left after its start and `save`"
-            )
-            return InvalidArgument(message, "raise the time of Executor.cluster")
+            if available is None or need <= available:
+                continue
+            hint = "request more for the batch job" if self.is_in_job else f"raise {setting}"
+            if self.is_in_job and name == "gpus":
+                hint += ", or set node_ranks to the number of GPUs"
+            show = size_text if name == "memory" else str
+            return InvalidArgument(f"a call needs {name}={show(need)}, and a node can give it {show(available)}", hint)
         return None
+
+    def _find_lack_of_nodes(self, needs: Needs) -> InvalidArgument | None:
+        """Return the error for a call that needs more nodes than the executor can get, or None."""
+        count = self.count_nodes_for(needs)
+        if count <= self.most:
+            return None
+
+        need_text = f"a call with ranks={needs.ranks} needs {count} nodes of {self.room.ranks} ranks"
+        if self.is_in_job:
+            hint = "request more nodes or CPUs for the batch job"
+            return InvalidArgument(f"{need_text}, and this batch job has {self.most}", hint)
+        return InvalidArgument(f"{need_text}, and max_nodes is {self.most}", "raise max_nodes or cpus")
+
+    def _find_lack_of_time(self, limit_ms: int) -> InvalidArgument | None:
+        """Return the error for a call whose time limit is longer than an allocation lasts, or None."""
+        available_ms = self.room.time_ms
+        if not limit_ms or available_ms is None or rounded_ms(limit_ms) <= available_ms:
+            return None
+
+        limit = duration_text(limit_ms)
+        remaining = duration_text(available_ms)
+        return InvalidArgument(
+            f"a call has a time_limit of {limit}, and an allocation has {remaining} left after its start and `save`",
+            "raise the time of Executor.cluster",
+        )
 
 
 def needs_in(header: Mapping[str, Any] | None) -> tuple[Needs, int]:
     """Return the needs of a job with these headers, and its time limit in milliseconds or 0."""
-    return Needs(*(header or {}).get(NEEDS, ())), (header or {}).get(TIME_LIMIT, 0)
+    header = header or {}
+    return Needs(*header.get(NEEDS, ())), header.get(TIME_LIMIT, 0)
 
 
 def allocator_fields(settings: Mapping[str, Any]) -> dict[str, Any]:
@@ -107,10 +131,8 @@ def allocator_fields(settings: Mapping[str, Any]) -> dict[str, Any]:
     """
     fields = {f"{name}_ms": duration_ms(settings[name], name) for name in ("time", "idle", "save")}
     for name, (field, minimum) in _COUNTS.items():
-        if (value := settings[name]) is not None:
-            if isinstance(value, bool) or not hasattr(value, "__index__") or value < minimum:
-                raise InvalidArgument(f"{name} is {shown(value)}", f"give an integer of at least {minimum}")
-            fields[field] = index(value)
+        if settings[name] is not None:
+            fields[field] = _check_count(settings[name], name, minimum)
 
     if settings["node_memory"] is not None:
         fields["memory_bytes"] = NEED_OPTIONS["memory"].pack(settings["node_memory"], "node_memory")
@@ -118,11 +140,7 @@ def allocator_fields(settings: Mapping[str, Any]) -> dict[str, Any]:
         raise InvalidArgument(f"manager is {shown(settings['manager'])}", 'give "slurm" or "pbs", or leave it out')
 
     setup = "\n".join(_check_strings(settings["setup"], "setup", '"module load python"'))
-    options = _check_strings(settings["options"], "options", '["--partition=main"]')
-    try:
-        options = shlex.split(options[0]) if isinstance(settings["options"], str) else options
-    except ValueError as error:
-        raise InvalidArgument(f"options is {shown(settings['options'])}", "a quotation mark is missing") from error
+    options = _split_options(settings["options"])
 
     if not isinstance(settings["address"], str):
         raise InvalidArgument(f"address is {shown(settings['address'])}", 'give "HOST" or "HOST:PORT"')
@@ -133,6 +151,23 @@ def allocator_fields(settings: Mapping[str, Any]) -> dict[str, Any]:
         "options": options,
         "address": settings["address"],
     }
+
+
+def _check_count(value: Any, name: str, minimum: int) -> int:
+    is_integer = not isinstance(value, bool) and hasattr(value, "__index__")
+    if not is_integer or value < minimum:
+        raise InvalidArgument(f"{name} is {shown(value)}", f"give an integer of at least {minimum}")
+    return index(value)
+
+
+def _split_options(options: Any) -> list[str]:
+    """Return the options for sbatch or qsub as a list. A single string is split as a shell would split it."""
+    if not isinstance(options, str):
+        return _check_strings(options, "options", '["--partition=main"]')
+    try:
+        return shlex.split(options)
+    except ValueError as error:
+        raise InvalidArgument(f"options is {shown(options)}", "a quotation mark is missing") from error
 
 
 def _check_strings(value: Any, name: str, example: str) -> list[str]:
@@ -148,24 +183,24 @@ def describe_current_job(nodes: Nodes, fields: Mapping[str, Any]) -> str:
     The sentence is needed if settings in `fields` are ignored, if there is only one worker, or under PBS.
     """
     # For each setting that applies only on a login node, whether the user has changed it from its default.
-    login_settings = {
+    is_changed = {
         "cpus": fields.get("cpus"),
         "max_nodes": fields.get("max_nodes", 10) != 10,
         "options": fields["options"],
-    }
-    login_settings |= {
         "nodes": fields.get("nodes", 1) > 1,
         "node_gpus": fields.get("gpus"),
         "node_memory": fields.get("memory_bytes"),
     }
-    ignored = ", ".join(filter(login_settings.get, login_settings))
+    ignored = ", ".join(name for name in is_changed if is_changed[name])
     if not (ignored or nodes.ranks == 1 or "PBS_JOBID" in os.environ):
         return ""
 
     counts = (nodes.ranks, "worker"), (nodes.most, "node"), (nodes.room.cores, "CPU")
     workers, hosts, cpus = (f"{count} {noun}{'s' * (count != 1)}" for count, noun in counts)
     text = f"Executor.cluster runs {workers} in this batch job, which has {hosts} of {cpus}"
-    return f"{text}. These settings apply only on a login node: {ignored}" if ignored else text
+    if ignored:
+        text += f". These settings apply only on a login node: {ignored}"
+    return text
 
 
 def is_in_a_call() -> bool:
@@ -175,14 +210,17 @@ def is_in_a_call() -> bool:
 
 def count_script_copies() -> int:
     """Return how many copies of this script srun or mpirun has started."""
+    if is_in_a_call():
+        return 1
     counts = (os.environ.get(name, "") for name in _COPY_COUNT_VARIABLES)
-    return 1 if is_in_a_call() else next((int(count) for count in counts if count.isdecimal()), 1)
+    return next((int(count) for count in counts if count.isdecimal()), 1)
 
 
 def warn_of_unused_nodes() -> None:
     """Warn if this process has a batch job of several nodes to itself."""
-    count = int(text) if (text := os.environ.get("SLURM_JOB_NUM_NODES", "")).isdecimal() else 1
-    with suppress(KeyError, OSError):
+    slurm_count = os.environ.get("SLURM_JOB_NUM_NODES", "")
+    count = int(slurm_count) if slurm_count.isdecimal() else 1
+    with suppress(KeyError, OSError):  # Only PBS has this file.
         count = len({*Path(os.environ["PBS_NODEFILE"]).read_text().split()})
     if count > 1 and count_script_copies() == 1 and not is_in_a_call():
         warn_once(f"Executor.local uses only one of this batch job's {count} nodes: Executor.cluster uses all of them")

@@ -1,6 +1,8 @@
 """Describes a call for lists and tables, which cannot load its pickle. See `client/types/calls.py` for the format.
 
 No code of the user's objects runs for this, not even `__repr__`.
+
+A *simple* value is a number, a short string, a boolean or None. A *cell* is the value of one column in a table.
 """
 
 import sys
@@ -23,6 +25,8 @@ from ..protocol.values import ParentValue
 STRING_MAX: Final = 1_000  # A longer string is only shown, and gets no cell in a table.
 ITEMS_SHOWN: Final = 6
 LEVELS_MAX: Final = 4  # Fields that are nested more deeply get no cell.
+TOP_DEPTH: Final = 2  # The description of an argument shows this many nested levels.
+DECORATORS_MAX: Final = 10  # The names of parameters are sought through this many decorators.
 _AS_STRINGS: Final = frozenset({"pathlib", "decimal", "datetime", "fractions", "uuid"})
 _SUPPLIED: Final[weakref.WeakKeyDictionary[FunctionType, int | None]] = weakref.WeakKeyDictionary()
 
@@ -41,17 +45,14 @@ class Describer:
         first `skip` arguments.
         """
         function_ref, cached_key, packed = self._latest
-        # Describe the function again unless it is cached. A partial can change, so it is cached only with a key.
-        if (
-            function_ref() is not function
-            or cached_key is not cache_key
-            # This is a partial without a key.
-            or (cache_key is None and type(function) is partial)
-        ):
-            is_spread = type(function) is partial and not is_pickled  # The body has the arguments of the partial.
-            packed = describe(function.func if is_spread else function, None, {}, skip)
-            with suppress(TypeError):  # Not every callable has weak references.
-                self._latest = weakref.ref(function), cache_key, packed
+        may_have_changed = cache_key is None and type(function) is partial
+        if function_ref() is function and cached_key is cache_key and not may_have_changed:
+            return packed
+
+        is_spread = type(function) is partial and not is_pickled  # The body has the arguments of the partial.
+        packed = describe(function.func if is_spread else function, None, {}, skip)
+        with suppress(TypeError):  # Not every callable has weak references.
+            self._latest = weakref.ref(function), cache_key, packed
         return packed
 
 
@@ -60,7 +61,11 @@ def describe(function: Any, args: Sequence[Any] | None, kwargs: Mapping[str, Any
     function, positional, kwargs = _unwrap_partial(function, args or (), kwargs)
     name, names = _read_signature(function.function if is_task(function) else function)
     described = {key: describe_value(value) for key, value in bind_names(names[skip:], 0, positional, kwargs).items()}
-    layout = [names[skip:PARAMETERS_MAX], len(positional)] if args is None else None
+
+    # Without the arguments, a reader needs the parameters' names, and the number of those that a partial has filled.
+    layout = None
+    if args is None:
+        layout = [names[skip:PARAMETERS_MAX], len(positional)]
     packed: bytes = packb([name, described, layout], unicode_errors="backslashreplace")
     return packed
 
@@ -102,23 +107,35 @@ def _read_signature(function: Any) -> tuple[str, Sequence[str]]:
         name = kind.__name__
         function = getattr_static(kind, "__call__", None)
 
-    # Find the first function that names its positional parameters, looking through up to 10 decorators. A decorator
-    # with only *args gets the names of the function that it wraps, without the arguments that it supplies itself.
-    for _ in range(10):
+    return name, _find_parameter_names(function, skip)
+
+
+def _find_parameter_names(function: Any, skip: int) -> Sequence[str]:
+    """Return the names of a callable's positional parameters after the first `skip`, or () if they are unknown.
+
+    A decorator with only *args gets the names of the function that it wraps, without those that it supplies itself.
+    """
+    for _ in range(DECORATORS_MAX):
         inner = _get_wrapped(function)
-        is_object = type(function) is not FunctionType
-        body = getattr_static(type(function), "__call__", None) if is_object else function
+        if type(function) is FunctionType:
+            body = function
+            self_count = 0
+        else:
+            body = getattr_static(type(function), "__call__", None)
+            self_count = 1  # `__call__` also has the parameter `self`.
+
         if type(body) is FunctionType:  # A compiled wrapper, such as a cache, is taken to pass on its arguments.
-            # `is_object` counts as 1 here, for the parameter `self` of `__call__`.
-            if (count := body.__code__.co_argcount) > is_object:
-                return name, body.__code__.co_varnames[skip + is_object : count]
+            code = body.__code__
+            if code.co_argcount > self_count:
+                return code.co_varnames[skip + self_count : code.co_argcount]
             if inner is None or (supplied := _count_supplied(function, body, inner)) is None:
-                break
+                return ()
             skip += supplied
-        if (function := inner) is None:
-            break
-    # The parameters are unknown.
-    return name, ()
+
+        if inner is None:
+            return ()
+        function = inner
+    return ()
 
 
 def _get_wrapped(wrapper: Any) -> Any:
@@ -147,7 +164,7 @@ def _count_supplied(wrapper: Any, body: FunctionType, inner: Any) -> int | None:
     return _SUPPLIED[body]
 
 
-def describe_value(value: Any, depth: int = 2) -> Any:
+def describe_value(value: Any, depth: int = TOP_DEPTH) -> Any:
     """Return a simple value as it is, and any other value as a list that starts with a short description.
 
     `depth` is the number of nested levels to show. At the top level, the list also has the value's simple items or
@@ -156,10 +173,12 @@ def describe_value(value: Any, depth: int = 2) -> Any:
     kind = type(value)
     # Convert NumPy's booleans, numbers and strings to Python's.
     if kind.__module__ == "numpy" and issubclass(kind, sys.modules["numpy"].generic) and value.dtype.kind in "biufU":
-        kind = type(value := value.item())
+        value = value.item()
+        kind = type(value)
     if kind is complex or (str(kind.__module__).partition(".")[0] in _AS_STRINGS):
         kind = str
         value = str(value)
+
     # Integers beyond 64 bits, and strings that are long or not valid Unicode, cannot be stored as they are.
     if kind is int and not -(2**63) <= value < 2**64:
         return str(value) if value.bit_length() < STRING_MAX else ["<int>"]
@@ -168,14 +187,14 @@ def describe_value(value: Any, depth: int = 2) -> Any:
     if kind in SCALARS:
         return value
 
-    # The depth is 2 only at the top level. There, add the simple items, and the cells for nested fields, if any.
-    items = {key: describe_value(item, 0) for key, item in list_items(value).items()} if depth == 2 else {}
-    described = [
-        shorten(_format_value(value, depth)),
-        {key: item for key, item in items.items() if type(item) in SCALARS},
-    ]
-    if depth == 2 and (further_cells := dict(islice(_list_further_cells(value, "", 0), PARAMETERS_MAX))):
-        return [*described, further_cells]
+    if depth != TOP_DEPTH:
+        return [shorten(_format_value(value, depth)), {}]
+
+    items = {key: describe_value(item, 0) for key, item in list_items(value).items()}
+    simple_items = {key: item for key, item in items.items() if type(item) in SCALARS}
+    described = [shorten(_format_value(value, depth)), simple_items]
+    if further_cells := dict(islice(_list_further_cells(value, "", 0), PARAMETERS_MAX)):
+        described.append(further_cells)
     return described
 
 
@@ -197,7 +216,10 @@ def _list_further_cells(value: Any, path: str, level: int) -> Iterator[tuple[str
 def list_items(value: Any) -> dict[str, Any]:
     """Return the items of a small dictionary, or the fields of a dataclass. A field with repr=False may be secret."""
     if type(value) is dict:
-        return {key: item for key, item in value.items() if type(key) is str} if len(value) <= PARAMETERS_MAX else {}
+        if len(value) > PARAMETERS_MAX:
+            return {}
+        return {key: item for key, item in value.items() if type(key) is str}
+
     with suppress(AttributeError):
         fields = type.__getattribute__(type(value), "__dataclass_fields__")
         return {key: object.__getattribute__(value, key) for key, field in fields.items() if field.repr}
@@ -209,7 +231,10 @@ def _format_value(value: Any, depth: int) -> str:
 
     def show(item: Any) -> str:
         """Return the text for an item. `describe_value` returns a list with that text first, or a simple value."""
-        return description[0] if type(description := describe_value(item, depth - 1)) is list else repr(description)
+        description = describe_value(item, depth - 1)
+        if type(description) is list:
+            return str(description[0])
+        return repr(description)
 
     kind = type(value)
     name = type(value).__name__

@@ -45,8 +45,10 @@ class CountedCalls(deque[JobFuture | StoredResult]):
         """
         count = call.count if isinstance(call, BlockFuture) else 1
         # Use the methods of `Future` itself here, because the subclass's methods would count as reading the result.
-        if call.cancelled() or Future.exception(call) is not None:
-            self._count(JobStatus.CANCELLED if call.cancelled() else FAILED, count)
+        if call.cancelled():
+            self._count(JobStatus.CANCELLED, count)
+        elif Future.exception(call) is not None:
+            self._count(FAILED, count)
         elif isinstance(call, BlockFuture):
             # A block's result has an entry in `values` for each call that it has run, including those in `errors`.
             values, _, errors = call.result()
@@ -59,6 +61,7 @@ class CountedCalls(deque[JobFuture | StoredResult]):
             self._count(JobStatus.DONE, 1)
 
     def _count(self, status: str, count: int) -> None:
+        """Count calls that have ended with this status, and close the display after the last one."""
         with self._lock:
             self._display.ended[status] += count
             if self._is_complete and self._display.ended.total() >= self._added_count:
@@ -67,7 +70,7 @@ class CountedCalls(deque[JobFuture | StoredResult]):
     def mark_complete(self) -> None:
         """Note that no more calls will be added."""
         self._is_complete = True
-        self._count(JobStatus.DONE, 0)
+        self._count(JobStatus.DONE, 0)  # This closes the display if all calls have already finished.
 
     def close(self) -> None:
         with self._lock:

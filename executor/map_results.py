@@ -26,7 +26,8 @@ def yield_in_order(begun: Begun, calls: Iterator[object], deadline: Deadline) ->
         nonlocal single_count
         result = begun[0].result(deadline.remaining_s)
         begun.popleft()
-        if not (single_count := max(0, single_count - 1)):
+        single_count = max(0, single_count - 1)
+        if not single_count:
             next(calls, None)
         return result
 
@@ -38,8 +39,10 @@ def yield_in_order(begun: Begun, calls: Iterator[object], deadline: Deadline) ->
 
             # Yield the block's own results, and put its single jobs in its place. The next job is submitted after them.
             yield from begun[0].results(deadline.remaining_s)
-            begun.extendleft(reversed(singles := begun.popleft().single_futures))  # type: ignore[union-attr]
-            if not (single_count := len(singles)):
+            singles = begun.popleft().single_futures  # type: ignore[union-attr]
+            begun.extendleft(reversed(singles))
+            single_count = len(singles)
+            if not single_count:
                 next(calls, None)
             del singles  # The variable would keep their results in memory.
 
@@ -110,8 +113,11 @@ def _withdraw(begun: Collection[JobFuture | StoredResult], running: bool = False
     # Blocks may have left single jobs, which are cancelled too.
     singles = [future for call in begun if isinstance(call, BlockFuture) for future in call.single_futures]
     waiting = [call_of(future) for future in (*begun, *singles) if isinstance(future, JobFuture) and not future.done()]
-    if waiting:
-        with suppress(PenstockError):
-            if running:
-                waiting[0].reader.let_calls_save(waiting)
-            waiting[0].reader.withdraw(waiting, running)
+    if not waiting:
+        return
+
+    reader = waiting[0].reader
+    with suppress(PenstockError):
+        if running:
+            reader.let_calls_save(waiting)
+        reader.withdraw(waiting, running)

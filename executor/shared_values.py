@@ -67,7 +67,7 @@ class SharedValues:
         if at_once:
             inline_bytes = 0
         elif files:
-            inline_bytes = STUDY_BYTES * files.is_durable  # This is 0 unless the files belong to a study.
+            inline_bytes = STUDY_BYTES if files.is_durable else 0  # Only the files of a study are durable.
         else:
             inline_bytes = min(INLINE_BYTES, quarter_message)
 
@@ -77,22 +77,17 @@ class SharedValues:
             if len(data) < min(LARGE_BYTES, quarter_message):
                 return bytes(data)
 
-            # Make this the newest entry of `_seen`, and drop the oldest if it is full. `names` is None for a new value.
-            content_key = sample_of(data) if files else digest_of(data)
-            names = self._seen.pop(content_key, None)
-            self._seen[content_key] = names or []
-            if len(self._seen) > SEEN_MAX:
-                del self._seen[next(iter(self._seen))]
-
             # A new value is sent inside the job while there is room.
-            if names is None and content_key not in self._stored and len(data) <= inline_bytes:
+            content_key = sample_of(data) if files else digest_of(data)
+            was_seen = self._mark_as_seen(content_key)
+            if not was_seen and content_key not in self._stored and len(data) <= inline_bytes:
                 inline_bytes -= len(data)
                 return bytes(data)
             if files:
                 return self._use_file(files, content_key, data, used_values, is_code)
 
             # Store the value in the broker under its hash.
-            self._use(content_key, len(data), names is not None, used_values)
+            self._use(content_key, len(data), was_seen, used_values)
             if is_code or not self._store.has(content_key):
                 self._connection.run(self._store.add(content_key, data, is_code))
             return content_key
@@ -102,6 +97,15 @@ class SharedValues:
 
         return pack_part(pickled)
 
+    def _mark_as_seen(self, content_key: str) -> bool:
+        """Make a hash or a sample the newest entry of `_seen`, and return whether it was already there."""
+        names = self._seen.pop(content_key, None)
+        self._seen[content_key] = names or []
+        if len(self._seen) > SEEN_MAX:
+            oldest_key = next(iter(self._seen))
+            del self._seen[oldest_key]
+        return names is not None
+
     def _use_file(self, files: Files, sample: str, data: Buffer, used_values: list[str], is_code: bool) -> str:
         """Return the name of a file with exactly these bytes, and add that name to `used_values`.
 
@@ -109,29 +113,38 @@ class SharedValues:
         """
         names = self._seen[sample]
         for name in names[::-1]:
-            # Count this call as a user first, so that the file cannot be deleted after the comparison. With None for
-            # the size, `_use` returns False if the file is no longer stored. If the contents differ, take the use back.
-            if self._use(name, None, True, used_values):
-                if self._store.has(name) and files.has_contents(name, data):
-                    return name
-                self.release([used_values.pop()])
+            if self._use_if_equal(files, name, data, used_values):
+                return name
 
         self._wait_for_room(files, len(data))
         # In a study (`is_durable`), the name comes from the contents, so that an earlier run's file is used again.
-        name = checksum_of([data]) + sample if files.is_durable else files.new_name([data])
-        # A value counts as repeated, and is kept for later calls, if this name or, outside a study, this sample was
-        # seen.
-        is_repeated = bool(names) and (name in names or not files.is_durable)
+        if files.is_durable:
+            name = checksum_of([data]) + sample
+            is_repeated = name in names
+        else:
+            name = files.new_name([data])
+            is_repeated = bool(names)
 
         # Store the file. If a file of that name has other contents, try again with a new name.
         while True:
             self._use(name, len(data), is_repeated, used_values)
             if self._connection.run(self._store.add(name, data, is_code)):
                 # Remember the name as the newest candidate for this sample.
-                names[:] = [*(other_name for other_name in names if other_name != name), name][-CANDIDATES_MAX:]
+                other_names = [other_name for other_name in names if other_name != name]
+                names[:] = [*other_names, name][-CANDIDATES_MAX:]
                 return name
             self.release([used_values.pop()])
             name = files.new_name([data])
+
+    def _use_if_equal(self, files: Files, name: str, data: Buffer, used_values: list[str]) -> bool:
+        """Use the file `name` if it is still stored and has exactly these bytes, and return whether it does."""
+        # Count this call as a user first, so that the file cannot be deleted after the comparison.
+        if not self._use(name, size=None, is_repeated=True, used_values=used_values):
+            return False
+        if self._store.has(name) and files.has_contents(name, data):
+            return True
+        self.release([used_values.pop()])
+        return False
 
     def _wait_for_room(self, files: Files, size: int) -> None:
         """Wait for earlier calls to finish while their arguments take more space than is left on the disk.
@@ -173,7 +186,8 @@ class SharedValues:
             for name in names:
                 stored = self._stored[name]
                 self._idle.pop(name, None)
-                self._used_bytes += 0 if stored.users else stored.size
+                if not stored.users:
+                    self._used_bytes += stored.size
                 stored.users += 1
 
     def release(self, names: Iterable[str]) -> None:
@@ -194,10 +208,12 @@ class SharedValues:
             self._drop_idle(IDLE_BYTES)
 
     def _drop_idle(self, max_bytes: int) -> None:
+        """Drop the oldest values without users, until the others take at most `max_bytes`."""
         with self._lock:
             excess = sum(self._idle.values()) - max_bytes
             while excess > 0:
-                excess -= self._idle.pop(name := next(iter(self._idle)))
+                name = next(iter(self._idle))
+                excess -= self._idle.pop(name)
                 self._drop(name)
 
     def _drop(self, name: str) -> None:

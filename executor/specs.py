@@ -38,15 +38,11 @@ class StageSpec:
         if options.get("ranks") and base_spec.source is not None:
             TaskAccess(base_spec).check_ranks(options["ranks"])
 
-        # `reuse` and `version` are not job options. They go into the spec's `Reuse`, which is None if nothing is
-        # reused.
+        # `reuse` and `version` are not job options. They go into the spec's `Reuse`, which is None without reuse.
         reuse_option = to_built_in(options.pop("reuse", None))
         version = options.pop("version", None)
-        reuse = base_spec.reuse
-        if (age_ms := reuse_ms_of(reuse_option)) is not None:
-            reuse = Reuse(age_ms, False, reuse and reuse.version)  # False means that no rerun is forced.
-        reuse = reuse and reuse._replace(version=version or reuse.version)
-        spec = force_rerun(base_spec._replace(options=options, reuse=reuse), reuse_option is False)
+        reuse = _override_reuse(base_spec.reuse, reuse_ms_of(reuse_option), version)
+        spec = force_rerun(base_spec._replace(options=options, reuse=reuse), is_forced=reuse_option is False)
 
         if version and base_spec.source is not None and broker is None:
             warn_once(f"the version of a stage does not apply to the task {base_spec}")
@@ -54,6 +50,15 @@ class StageSpec:
             spec = broker.with_all_ranks(broker.fit_needs(spec))
         self._latest = base_spec, spec
         return spec
+
+
+def _override_reuse(reuse: Reuse | None, age_ms: int | None, version: str | None) -> Reuse | None:
+    """Return the reuse settings with a stage's age limit and version, where the stage has them."""
+    if age_ms is not None:
+        reuse = Reuse(age_ms, is_forced=False, version=reuse.version if reuse else None)
+    if reuse and version:
+        reuse = reuse._replace(version=version)
+    return reuse
 
 
 class WithOptions(NamedTuple):
@@ -99,38 +104,46 @@ class Specs:
         if type(function) is FunctionType:
             return self.plain
 
-        default_spec = self.plain
-        # A partial of a task counts as that task only with a private broker.
-        task = function.func if type(function) is partial and self._broker else function
+        task = function
+        if type(function) is partial and self._broker:  # Only with a private broker does a partial count as its task.
+            task = function.func
         if not is_task(task):
             warn_of_partial(task)
-            return default_spec
-        # `_latest` caches the spec of the task that was called last.
-        latest = self._latest
-        if latest[0] is function:
-            return latest[1]
+            return self.plain
+
+        latest_function, latest_spec = self._latest
+        if latest_function is function:
+            return latest_spec
 
         # Combine the task's options with the executor's. The shorter of their age limits for reused results applies.
         # Without reuse, the executor has no age limit and no version.
-        age_ms, is_forced, version = default_spec.reuse or (None, self._is_forced, None)
+        age_ms, is_forced, version = self.plain.reuse or (None, self._is_forced, None)
         spec = spec_for(LOCAL if self._broker else EXECUTOR, task, None, self._options, age_ms)
         if spec.reuse and age_ms:
             spec = spec._replace(reuse=spec.reuse._replace(age_ms=min(age_ms, spec.reuse.age_ms)))
         spec = force_rerun(spec, is_forced)
 
-        if self._broker is None:
-            if version or self._is_isolated:
-                warn_once(f"the executor's version, bundle, initializer, env and files do not apply to the task {spec}")
-            return spec
-
-        # With a private broker, the task runs as an ordinary call in the executor's queue. It keeps the reuse settings
-        # from above, but its version for reuse joins the executor's version and the task's, if there are any.
-        spec, reuse = TaskAccess(spec).local_spec()._replace(queue=default_spec.queue, unpack=None), spec.reuse
-        reuse = reuse and reuse._replace(version=" ".join(filter(None, (version, reuse.version))) or None)
-        spec = self._broker.fit_needs(spec._replace(reuse=reuse))
-        self._latest = function, spec
+        if self._broker is not None:
+            spec = self._broker.fit_needs(self._convert_to_call(spec, version))
+            self._latest = function, spec
+        elif version or self._is_isolated:
+            warn_once(f"the executor's version, bundle, initializer, env and files do not apply to the task {spec}")
         return spec
+
+    def _convert_to_call(self, task_spec: JobSpec, executor_version: str | None) -> JobSpec:
+        """Return the spec with which a private pool runs a task as an ordinary call in the executor's queue.
+
+        The task keeps its reuse settings, except that its version is joined with the executor's.
+        """
+        reuse = task_spec.reuse
+        if reuse:
+            joined_version = " ".join(filter(None, (executor_version, reuse.version)))
+            reuse = reuse._replace(version=joined_version or None)
+        return TaskAccess(task_spec).local_spec()._replace(queue=self.plain.queue, unpack=None, reuse=reuse)
 
 
 def force_rerun(spec: JobSpec, is_forced: bool) -> JobSpec:
-    return spec._replace(reuse=spec.reuse._replace(is_forced=True)) if is_forced and spec.reuse else spec
+    """Return a spec whose calls run even if their results are stored, or the same spec unless `is_forced`."""
+    if is_forced and spec.reuse:
+        return spec._replace(reuse=spec.reuse._replace(is_forced=True))
+    return spec

@@ -30,40 +30,39 @@ def link_arguments(
     replacements: dict[JobFuture, Any] = {}  # A future that the arguments have twice stands for one object.
 
     def replace_once(future: JobFuture) -> Any:
-        return (
-            replacements[future] if future in replacements else replacements.setdefault(future, replace_future(future))
-        )
-
-    def replace_future(handle: JobFuture) -> Any:
-        """Return a reference to the job of a future, or the future's result if this broker lacks the job."""
-        call = call_of(handle)
-        # A future is foreign if it belongs to another broker, or to another connection that is closed and has kept its
-        # values in files.
-        is_foreign = not is_same_broker(connection, call_connection := call.reader.connection) or (
-            call_connection is not connection
-            and call_connection.dead is not None
-            and call_connection.session.files is not None
-        )
-        if is_foreign and not handle.done():
-            check_broker(connection, [call.source()])  # This raises an error if the job is in another broker.
-        return call.get_original_result(handle) if is_foreign else call.as_argument(handle)
+        if future not in replacements:
+            replacements[future] = _replace_future(connection, future)
+        return replacements[future]
 
     value = replace_instances((args, kwargs), JobFuture, replace_once)
     if not contains(value, Handle):
-        return value[0], value[1], None
+        args, kwargs = value
+        return args, kwargs, None
 
     (args, kwargs), inputs = with_references(value, is_pickled)
     check_broker(connection, inputs.sources)
     return args, kwargs, inputs
 
 
+def _replace_future(connection: BaseConnection, future: JobFuture) -> Any:
+    """Return a future itself if the broker of `connection` has its result, and otherwise that result."""
+    call = call_of(future)
+    other = call.reader.connection  # Only the connection to a private broker has `session.files`.
+    is_of_closed_executor = other is not connection and other.dead is not None and other.session.files is not None
+    if is_same_broker(connection, other) and not is_of_closed_executor:
+        return call.as_argument(future)
+
+    if not future.done():
+        check_broker(connection, [call.source()])  # This raises an error if the job is in another broker.
+    return call.get_original_result(future)
+
+
 class Stage(futures.Executor):
     """An executor with other options for its calls. `Executor.options` returns one."""
 
     def __init__(self, executor: Any, options: Mapping[str, Any]) -> None:
-        # These may include `reuse` and `version`.
         self._executor = executor
-        self._options = options
+        self._options = options  # These may include `reuse` and `version`.
         self._spec = StageSpec(options)
 
     def options(self, **options: Any) -> Stage:

@@ -57,36 +57,38 @@ def lock(study: Path) -> int:
     The lock file gets the pid and the host of this process. The lock lasts until all processes that have inherited the
     descriptor exit.
     """
-    import fcntl  # Windows lacks this module.
-
     descriptor = os.open(study / LOCK, os.O_RDWR)
-    end_s = time.monotonic() + EXIT_TIMEOUT_S
     try:
-        while True:
-            try:
-                fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-                break
-            except BlockingIOError:
-                pid, _, host = (study / LOCK).read_text().partition(" ")
-                # A program on another host cannot be checked, so it is assumed to be alive.
-                is_used = host and (host != socket.gethostname() or _is_running(pid))
-                # If the program in the lock file may be alive, wait only READER_S from the start, in case `user_of`
-                # holds the lock. Otherwise, wait until `end_s` for its broker to exit.
-                # `end_s - EXIT_TIMEOUT_S` is the time of the first attempt.
-                if time.monotonic() > (end_s - EXIT_TIMEOUT_S + READER_S if is_used else end_s):
-                    hint = "wait until that program has shut down its executor, or use another directory"
-                    raise AlreadyExists(
-                        f"the study in {study.parent} is in use by process {pid} on {host}",
-                        START_ONCE_HINT if count_script_copies() > 1 else hint,
-                    ) from None
-                time.sleep(LOCK_POLL_S)
-
+        _wait_for_lock(study, descriptor)
         size = os.write(descriptor, f"{os.getpid()} {socket.gethostname()}".encode())
         os.ftruncate(descriptor, size)  # A file that is emptied first might not get its space back on a full disk.
     except BaseException:
         os.close(descriptor)
         raise
     return descriptor
+
+
+def _wait_for_lock(study: Path, descriptor: int) -> None:
+    """Take the lock on the open lock file of a study. Raises AlreadyExists if its holder does not release it soon."""
+    import fcntl  # Windows lacks this module.
+
+    started_s = time.monotonic()
+    while True:
+        with suppress(BlockingIOError):
+            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            return
+
+        pid, _, host = (study / LOCK).read_text().partition(" ")
+        # A program on another host cannot be checked, so it is assumed to be alive.
+        may_be_alive = host and (host != socket.gethostname() or _is_running(pid))
+        # The broker of a dead program needs time to exit. Otherwise wait only in case `user_of` holds the lock.
+        timeout_s = READER_S if may_be_alive else EXIT_TIMEOUT_S
+        if time.monotonic() > started_s + timeout_s:
+            hint = "wait until that program has shut down its executor, or use another directory"
+            if count_script_copies() > 1:
+                hint = START_ONCE_HINT
+            raise AlreadyExists(f"the study in {study.parent} is in use by process {pid} on {host}", hint) from None
+        time.sleep(LOCK_POLL_S)
 
 
 def user_of(study: Path) -> tuple[str, str] | None:

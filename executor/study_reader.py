@@ -4,7 +4,7 @@ import shutil
 import socket
 import threading
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -33,37 +33,49 @@ def serve_study_read_only(study: Path) -> Iterator[ServedBackup]:
     """
     with ExitStack() as stack:
         directory = Path(stack.enter_context(TemporaryDirectory(prefix="penstock-look-")))
-        # Prefer the broker of the running program, on this host or through a relay to another host. `user_of` returns
-        # the pid and the host of that program. The broker of a killed program still answers, but is about to exit.
-        endpoint = (user_of(study) and _find_local_endpoint(study)) or _start_relay(study, directory, stack)
+        # Prefer the broker of the running program, on this host or through a relay to another host.
+        endpoint = ""
+        if user_of(study):  # The broker of a killed program still answers, but is about to exit.
+            endpoint = _find_local_endpoint(study)
+        endpoint = endpoint or _start_relay(study, directory, stack)
         if endpoint:
             yield ServedBackup(endpoint, None)
             return
 
-        # `user` has the pid and the host of the program that holds the study's lock.
-        if (user := user_of(study)) is not None and user[1] != socket.gethostname():
-            raise AlreadyExists(
-                f"the study in {study.parent} is in use by process {user[0]} on {user[1]}",
-                f"run this command on {user[1]}; a study of Executor.cluster can be seen from any node",
-            )
+        _refuse_if_used_elsewhere(study)
+        yield stack.enter_context(_serve_stored_data(study, directory))
 
-        # No broker answers, so serve a copy of the data, or the original unless twice its size is free. `shown` starts
-        # the server.
-        if shutil.disk_usage(directory).free < 2 * sum(path.stat().st_size for path in (study / DATA).glob("data.*")):
-            warn(f"{directory.parent} has no room for a copy, so no script can open the study in the meantime")
-            yield stack.enter_context(shown(study / DATA))
-            return
-        back_up(study / DATA, directory / DATA)  # Reading the original would keep the next run from starting.
-        yield stack.enter_context(shown(directory / DATA, values_directory=study / DATA))
+
+def _refuse_if_used_elsewhere(study: Path) -> None:
+    """Raise AlreadyExists if a program on another host holds the lock of a study."""
+    if (user := user_of(study)) is None:
+        return
+    pid, host = user
+    if host != socket.gethostname():
+        raise AlreadyExists(
+            f"the study in {study.parent} is in use by process {pid} on {host}",
+            f"run this command on {host}; a study of Executor.cluster can be seen from any node",
+        )
+
+
+def _serve_stored_data(study: Path, directory: Path) -> AbstractContextManager[ServedBackup]:
+    """Return a read-only broker for a copy of a study's data in `directory`, or for the original if space is short."""
+    free_bytes = shutil.disk_usage(directory).free
+    data_bytes = sum(path.stat().st_size for path in (study / DATA).glob("data.*"))
+    if free_bytes < 2 * data_bytes:
+        warn(f"{directory.parent} has no room for a copy, so no script can open the study in the meantime")
+        return shown(study / DATA)
+
+    back_up(study / DATA, directory / DATA)  # Reading the original would keep the next run from starting.
+    return shown(directory / DATA, values_directory=study / DATA)
 
 
 def _find_local_endpoint(study: Path) -> str:
     """Return the endpoint for readers if the study's broker is running on this host, and otherwise ""."""
     with suppress(OSError):
-        endpoints = (study / DATA / "endpoint").read_text().splitlines()
-        return next(
-            (endpoint for endpoint in endpoints if endpoint.endswith("/readers") and query_mechanism(endpoint)), ""
-        )
+        for endpoint in (study / DATA / "endpoint").read_text().splitlines():
+            if endpoint.endswith("/readers") and query_mechanism(endpoint):  # The query shows whether it answers.
+                return endpoint
     return ""
 
 
@@ -84,7 +96,8 @@ def _start_relay(study: Path, directory: Path, stack: ExitStack) -> str:
             context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
             local_socket = context.socket(zmq.ROUTER)
             local_socket.set(zmq.SNDHWM, 0)  # no limit on queued replies
-            local_socket.bind(endpoint := f"ipc://{directory}/relay")
+            endpoint = f"ipc://{directory}/relay"
+            local_socket.bind(endpoint)
             threading.Thread(target=_relay, args=(local_socket, target, token), daemon=True).start()
             stack.callback(context.term)
             return endpoint
@@ -114,10 +127,8 @@ def _relay(local_socket: zmq.Socket[bytes], target: str, token: Token) -> None:
                 route, *frames = local_socket.recv_multipart()
                 if route not in remote_sockets:
                     remote_sockets[route] = peer_socket = local_socket.context.socket(zmq.DEALER)
-                    peer_socket.curve_publickey, peer_socket.curve_secretkey = (
-                        keys.public.encode(),
-                        keys.secret.encode(),
-                    )
+                    peer_socket.curve_publickey = keys.public.encode()
+                    peer_socket.curve_secretkey = keys.secret.encode()
                     peer_socket.curve_serverkey = token.address.nodes[target].encode()
                     peer_socket.connect(target)
                     poller.register(peer_socket, zmq.POLLIN)

@@ -1,5 +1,9 @@
 """The processes behind `Executor.cluster`.
 
+On a login node, the *provider* watches the queue, and requests batch jobs while calls are waiting. In each batch job, a
+*lead* starts a pool on every node, and these pools connect to the program's private broker. If the program already runs
+in a batch job, the provider is the lead of that job, and requests nothing.
+
 | module | runs | purpose |
 |---|---|---|
 | `run.py` | everywhere | the directory with the keys and settings of one run |

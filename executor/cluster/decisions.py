@@ -2,6 +2,9 @@
 
 A call is **wide** if it needs several nodes. An allocation runs one pool on each of its nodes, except on those that it
 has joined into a pool for wide calls. So no core is used twice.
+
+An **allocation** is a batch job, and has a `reason` once it is being cancelled. A **kind** is the calls with the same
+needs. Its `ready` calls are waiting, and its `leased` calls are running.
 """
 
 from collections import Counter
@@ -28,8 +31,9 @@ def needs_of(kind: KindDemand) -> Needs:
 
 def select_fitting_kinds(demand: Sequence[KindDemand], nodes: Nodes) -> list[tuple[KindDemand, int]]:
     """Return the kinds of calls that can run on these nodes, each with its width in nodes, the widest first."""
-    kinds = (kind for kind in demand if nodes.find_misfit(needs_of(kind), round(1000 * kind.time_s)) is None)
-    return sorted(((kind, nodes.count_nodes_for(needs_of(kind))) for kind in kinds), key=lambda entry: -entry[1])
+    kinds = [kind for kind in demand if nodes.find_misfit(needs_of(kind), round(1000 * kind.time_s)) is None]
+    kinds_with_widths = [(kind, nodes.count_nodes_for(needs_of(kind))) for kind in kinds]
+    return sorted(kinds_with_widths, key=lambda entry: -entry[1])
 
 
 class AllocationPlan(NamedTuple):
@@ -74,7 +78,12 @@ def plan_allocations(
     new_sizes = wide_sizes + [settings.nodes] * narrow_count
 
     # A negative `missing_count` is a surplus. Pending allocations are spare as long as it covers their nodes.
-    spare = [allocation for allocation in pending if (missing_count := missing_count + allocation.nodes) <= 0]
+    spare = []
+    for allocation in pending:
+        missing_count += allocation.nodes
+        if missing_count <= 0:
+            spare.append(allocation)
+
     # `settings.waiting` limits how many allocations may be queued at once.
     queued = sum(allocation.state in (SUBMITTING, WAITING) for allocation in alive)
     return AllocationPlan(submit=new_sizes[: max(0, settings.waiting - queued)], blocking=[], spare=spare)
@@ -99,9 +108,11 @@ def _place_wide_calls(
     for kind, width in kinds:
         if width <= 1:
             continue
-        for number in range(min(_count_concurrent_calls(kind, learned, now_ms), settings.max_nodes // width)):
+        call_count = min(_count_concurrent_calls(kind, learned, now_ms), settings.max_nodes // width)
+        for number in range(call_count):
             # The leased calls come first. They are already running, so they need no time to run from the start.
-            needed_ms = settings.save_ms + (0 if number < kind.leased else 1000 * longest_s(kind, settings))
+            run_ms = 0 if number < kind.leased else 1000 * longest_s(kind, settings)
+            needed_ms = settings.save_ms + run_ms
             candidates = [
                 allocation
                 for allocation, count in free_nodes.items()
@@ -149,24 +160,25 @@ def select_releasable(
 
     `idle_ms` says for how long each allocation has been idle, and `unused_ms` for how long calls have been waiting.
     """
-    waiting_widths = [
-        width for kind, width in select_fitting_kinds(demand, nodes) if kind.ready
-    ]  # of the waiting calls
-    is_nothing_running = not any(
-        kind.leased for kind in demand
-    )  # This is certain, whereas the reports of pools are a bit old.
+    waiting_widths = [width for kind, width in select_fitting_kinds(demand, nodes) if kind.ready]
+    # This is certain, whereas the reports of pools are a bit old.
+    is_nothing_running = not any(kind.leased for kind in demand)
+    # While calls are running, an allocation that seems idle may just have got one, so wait at least UNUSED_MS.
+    idle_limit_ms = max(settings.idle_ms, 0 if is_nothing_running else UNUSED_MS)
 
     releasable = []
     retained_nodes = sum(allocation.nodes for allocation in alive if not allocation.reason)
-    for allocation in (candidate for candidate in alive if candidate.tag in idle_ms and not candidate.reason):
-        # An idle allocation is in the way if calls are waiting that it is too small for, or that it has not taken for
-        # UNUSED_MS. An allocation with a `reason` is already being cancelled.
-        is_blocking = waiting_widths and (
-            (is_nothing_running and min(waiting_widths) > allocation.nodes)
-            or min(idle_ms[allocation.tag], unused_ms) >= UNUSED_MS
-        )
-        # While calls are running, an allocation that seems idle may just have got one, so wait at least UNUSED_MS.
-        is_idle_too_long = idle_ms[allocation.tag] >= max(settings.idle_ms, 0 if is_nothing_running else UNUSED_MS)
+    for allocation in alive:
+        if allocation.tag not in idle_ms or allocation.reason:
+            continue
+
+        # An idle allocation is in the way if calls are waiting that it is too small for, or that it does not take.
+        is_blocking = False
+        if waiting_widths:
+            is_too_small = is_nothing_running and min(waiting_widths) > allocation.nodes
+            is_blocking = is_too_small or min(idle_ms[allocation.tag], unused_ms) >= UNUSED_MS
+
+        is_idle_too_long = idle_ms[allocation.tag] >= idle_limit_ms
         if is_blocking or (is_idle_too_long and retained_nodes - allocation.nodes >= settings.min_nodes):
             releasable.append(allocation)
             retained_nodes -= allocation.nodes

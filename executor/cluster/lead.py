@@ -53,6 +53,31 @@ class _Child:
     is_leaving: bool = False
 
 
+def _copy_environment() -> dict[str, str]:
+    """Return this process's variables for its pools, without those that describe its own Slurm step or MPI rank."""
+    environment = {
+        name: value
+        for name, value in os.environ.items()
+        if not (_STEP_VARIABLE.match(name) or RANK_VARIABLE.match(name))
+    }
+    environment["SLURM_EXPORT_ENV"] = "ALL"
+    return environment
+
+
+def _adapt_for_wide_pools(environment: dict[str, str], manager: str) -> dict[str, str]:
+    """Return a copy of some variables that suits a pool whose MPI launcher starts processes on other hosts."""
+    environment = dict(environment)
+    if manager == "slurm":
+        environment |= _THROUGH_SRUN
+
+    # The variable that lists this host's GPUs must not be copied to the other hosts as it is, so rename it.
+    if "SLURM_GPUS_ON_NODE" in os.environ:
+        variable, _ = gpus_of(os.environ)
+        if variable in os.environ:
+            environment[OF_FIRST_HOST + variable] = environment.pop(variable)
+    return environment
+
+
 class Lead:
     """The pools of the batch job `tag`, which has the nodes `job_nodes`. Call `turn` several times a second."""
 
@@ -68,17 +93,8 @@ class Lead:
         self.error = ""  # why the latest node was given up
         self._explain_at_s = math.inf  # when to tell the program that an MPI call is waiting for other calls
 
-        # Build the environments of single-node pools and of wide pools.
-        self._environment = {
-            name: value
-            for name, value in os.environ.items()
-            if not (_STEP_VARIABLE.match(name) or RANK_VARIABLE.match(name))
-        }
-        self._environment["SLURM_EXPORT_ENV"] = "ALL"
-        self._wide_environment = self._environment | (_THROUGH_SRUN if run.settings.manager == "slurm" else {})
-        # The variable that lists this host's GPUs must not be copied to the other hosts as it is, so rename it.
-        if "SLURM_GPUS_ON_NODE" in os.environ and (variable := gpus_of(os.environ)[0]) in os.environ:
-            self._wide_environment[OF_FIRST_HOST + variable] = self._wide_environment.pop(variable)
+        self._environment = _copy_environment()  # for the pools on a single node
+        self._wide_environment = _adapt_for_wide_pools(self._environment, run.settings.manager)
         # Tell the pools if their own Slurm steps do not keep other steps from using the CPUs.
         with suppress(ManagerFailed):  # If srun does not work, the start of the first pool says why.
             if len(job_nodes) > 1 and not is_in_step(os.environ) and not run.manager.pools_hold_cpus(run_program):
@@ -117,10 +133,14 @@ class Lead:
         for nodes in to_start:
             self._start_pool(nodes)
 
-        # Tell the program, once, if a wide call has waited for QUIET_S because a leaving pool is still busy. As long as
-        # that is not the case, the time for the message keeps moving ahead.
-        width = next((width for kind, width in kinds if kind.ready), 0)  # The width of the widest waiting call.
-        if not 1 < width <= len(self._usable_nodes) or not any(pool.is_busy and pool.is_leaving for pool in pools):
+        widest_waiting = next((width for kind, width in kinds if kind.ready), 0)
+        self._explain_wait(widest_waiting, [*pools])
+
+    def _explain_wait(self, width: int, pools: list[Pool]) -> None:
+        """Tell the program, once, if a call of this width has waited for QUIET_S because a leaving pool is busy."""
+        is_wide_and_fits = 1 < width <= len(self._usable_nodes)
+        is_held_up = is_wide_and_fits and any(pool.is_busy and pool.is_leaving for pool in pools)
+        if not is_held_up:  # The time for the message keeps moving ahead.
             self._explain_at_s = time.monotonic() + QUIET_S
         elif time.monotonic() > self._explain_at_s:
             self._explain_at_s = math.inf
@@ -145,6 +165,7 @@ class Lead:
         return True
 
     def _find_busy_nodes(self) -> set[int]:
+        """Return the indexes of the nodes whose pools have jobs. Hosts are compared without their domains."""
         pools = (pool for pool in self._client.pools() if pool.name == f"{NAME}/{self._tag}" and pool.in_hand)
         hosts = {host.partition(".")[0] for pool in pools for host in pool.hosts or [pool.host]}
         return {number for number, node in enumerate(self._job_nodes) if node.name.partition(".")[0] in hosts}
@@ -158,46 +179,37 @@ class Lead:
 
         A pool on one node is started there through the node's launcher. A wide pool starts here, and gets its `hosts`.
         """
-        run = self._run
         id = secrets.token_hex(4)
         nodes = [self._job_nodes[number] for number in numbers]
-        cpus = nodes[0].cpus if len(nodes) == 1 else self._nodes.room.cores
-        hosts = ",".join(f"{node.name}:{run.settings.ranks or node.cpus}" for node in nodes) if len(nodes) > 1 else ""
-        # Run the module `node_pool` as a script. Its last five arguments are the arguments of `run_node_pool`.
-        command = [
-            *python_command(),
-            "-P",
-            "-m",
-            run_node_pool.__module__,
-            str(run.directory),
-            self._tag,
-            id,
-            str(cpus),
-            hosts,
-        ]
-
-        if not hosts and run.settings.manager == "pbs":  # pbsdsh passes on neither variables nor the directory.
-            write_private(exports := run.directory / f"environment-{id}", exports_of(self._environment))
-            # So let bash load the variables from that file, change the directory, and then become the pool.
-            command = [
-                "/bin/bash",
-                "-c",
-                '. "$0" && cd "$1" && shift && exec "$@"',
-                str(exports),
-                os.getcwd(),
-                *command,
-            ]
+        if len(nodes) == 1:
+            command = self._make_single_node_command(id, nodes[0])
+            environment = self._environment
+        else:
+            hosts = ",".join(f"{node.name}:{self._run.settings.ranks or node.cpus}" for node in nodes)
+            command = self._make_pool_command(id, self._nodes.room.cores, hosts)
+            environment = self._environment_of(nodes)
 
         with self._log.open("ab") as log:
             log_start = log.tell()
-            process = subprocess.Popen(
-                command if hosts else ["env", *nodes[0].launcher, *command],  # With `env`, a missing srun is logged.
-                env=self._environment_of(nodes) if hosts else self._environment,
-                stdin=subprocess.DEVNULL,
-                stdout=log,
-                stderr=log,
-            )
+            process = subprocess.Popen(command, env=environment, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
         self._children.append(_Child(id, numbers, process, log_start))
+
+    def _make_pool_command(self, id: str, cpus: int | None, hosts: str) -> list[str]:
+        """Return the command that runs the module `node_pool` as a script, with the arguments of `run_node_pool`."""
+        arguments = [str(self._run.directory), self._tag, id, str(cpus), hosts]
+        return [*python_command(), "-P", "-m", run_node_pool.__module__, *arguments]
+
+    def _make_single_node_command(self, id: str, node: Node) -> list[str]:
+        """Return the command that starts a pool on `node` through its launcher, such as srun."""
+        command = self._make_pool_command(id, node.cpus, hosts="")
+        if self._run.settings.manager == "pbs":
+            # pbsdsh passes on neither variables nor the directory. So let bash load the variables from a file, change
+            # the directory, and then become the pool.
+            exports = self._run.directory / f"environment-{id}"
+            write_private(exports, exports_of(self._environment))
+            script = '. "$0" && cd "$1" && shift && exec "$@"'
+            command = ["/bin/bash", "-c", script, str(exports), os.getcwd(), *command]
+        return ["env", *node.launcher, *command]  # With `env`, a missing srun is logged.
 
     def _environment_of(self, nodes: list[Node]) -> dict[str, str]:
         """Return the variables of a pool on several nodes, whose MPI launcher calls srun itself."""
@@ -217,24 +229,28 @@ class Lead:
         log_tail = read_log_tail(self._log, child.log_start)
         # Under PBS, the exit code says nothing, so a pool writes the row `ended/ID` before a normal exit.
         has_died = self._run.settings.manager == "pbs" and self._table.get(f"ended/{child.id}") is None
-        # A pool that was never ready could not start. If it is wide, the wide calls fail. Otherwise its node is given
-        # up, and all calls fail if that was the last node. `_report` fails the calls of at least the given width, and
-        # only warns for 0.
         if self._table.get(f"ready/{child.id}") is None:
-            text = f"the pool on {names} has not started. {self._log} ends with:\n{log_tail}"
-            if len(child.nodes) > 1:
-                self._report(text, 2)
-                time.sleep(1.0)  # The program needs a moment to cancel these calls.
-                return
-            self.error = text
-            self._usable_nodes.remove(child.nodes[0])
-            self._report(text, 0 if self._usable_nodes else 1)
+            self._on_failed_start(child, f"the pool on {names} has not started. {self._log} ends with:\n{log_tail}")
         # `run.job` is set if the pools run in the program's own batch job. There, any exit is unexpected.
         elif child.process.returncode or has_died or self._run.job:
             self._report(f"the pool on {names} has died, and is replaced. {self._log} ends with:\n{log_tail}", 0)
         else:
             # The pool has exited normally, so its time is up.
             self._usable_nodes = [number for number in self._usable_nodes if number not in child.nodes]
+
+    def _on_failed_start(self, child: _Child, text: str) -> None:
+        """Fail the wide calls if a wide pool has not started. Otherwise give up the pool's node."""
+        if len(child.nodes) > 1:
+            self._report(text, width=2)
+            time.sleep(1.0)  # The program needs a moment to cancel these calls.
+            return
+
+        self.error = text
+        self._usable_nodes.remove(child.nodes[0])
+        if self._usable_nodes:
+            self._report(text, width=0)  # This only warns.
+        else:
+            self._report(text, width=1)  # This fails all calls.
 
     def _report(self, text: str, width: int) -> None:
         """Fail the waiting calls that need at least `width` nodes. With 0, only warn the program."""

@@ -29,10 +29,8 @@ def cancel_left_over(study: Path) -> None:
         our_jobs = {job_name(file.stem): "" for file in files if file.read_text() == _identity_of(study)}
         try:
             if our_jobs and shutil.which(manager.CANCEL):
-                live_ids = [
-                    listed.job for listed in manager.query_jobs(run_program, our_jobs).values() if listed.state != ENDED
-                ]
-                cancel_jobs(manager, live_ids)
+                listing = manager.query_jobs(run_program, our_jobs)
+                cancel_jobs(manager, [listed.job for listed in listing.values() if listed.state != ENDED])
         except ManagerFailed as error:
             log.warning("the batch jobs %s may still exist: %s", ", ".join(our_jobs), error.message)
             continue
@@ -48,4 +46,5 @@ def cancel_jobs(manager: Manager, jobs: Sequence[str]) -> None:
 
 
 def _identity_of(study: Path) -> str:
+    """Return a string that tells a study's directory from a copy of it."""
     return str(study.stat().st_ino)

@@ -50,46 +50,53 @@ def run_node_pool(run: Run, tag: str, id: str, cpus: int, hosts: str = "") -> No
     os.environ[LOG_FILE] = str(run.log_of(tag))
     # Give the pool a private temporary directory, with a path that is short enough for sockets.
     default_temp = tempfile.gettempdir()
-    directory = tempfile.tempdir = tempfile.mkdtemp(
-        prefix="penstock-", dir=default_temp if len(default_temp) <= PATH_BYTES_MAX else "/tmp"
-    )
-
-    settings = run.settings
-    status = 1  # The exit code, which stays 1 if the pool cannot start.
-    # The positional arguments are the endpoint, no queues, no tasks module, and the number of ranks.
-    config = PoolConfig(
-        run.endpoint,
-        (),
-        "",
-        sum(int(host.rpartition(":")[2]) for host in hosts.split(",")) if hosts else settings.ranks or cpus,
-        state_dir=Path(directory, "pools"),
-        name=f"{NAME}/{tag}",
-        env={name: os.environ[name] for name in ("PENSTOCK_ENDPOINT",) if name in os.environ},
-        allow=(EVERYTHING,),
-        grace_s=SAVE_S if run.job else GRACE_S,
-        cancel_grace_s=0.5,
-        save_s=settings.save_ms / 1000,
-        hosts=hosts,
-        jobs_per_process=run.jobs_per_process,
-        is_private=bool(run.job),
-        cores=cpus,
-    )
+    parent = default_temp if len(default_temp) <= PATH_BYTES_MAX else "/tmp"
+    directory = tempfile.tempdir = tempfile.mkdtemp(prefix="penstock-", dir=parent)
+    config = _make_pool_config(run, tag, cpus, hosts, directory)
 
     # Fork the workers before any thread starts. A pool on several hosts gets none here.
     fork_workers(0 if hosts else config.ranks, is_for_calls=True)
     if system.HAS_PRCTL:
         program_runner.adopt_orphans()
 
+    status = 1  # The exit code, which stays 1 if the pool cannot start.
     try:
         follower = _OrderFollower(run, tag, id, config, directory)
         threading.Thread(target=follower.follow, name="penstock orders", daemon=True).start()
         status = run_with_callbacks(config, None, follower.on_start)
         # Under PBS, the lead cannot see the exit code, so tell it that the pool has ended normally.
-        if not status and settings.manager == "pbs" and not run.job and id != tag:
+        has_lead_in_allocation = not run.job and id != tag
+        if not status and run.settings.manager == "pbs" and has_lead_in_allocation:
             follower.record_end()
     except PenstockError as error:
         sys.stderr.write(f"penstock: the pool on {os.uname().nodename} cannot start: {error}\n")
     _exit(directory, status)
+
+
+def _make_pool_config(run: Run, tag: str, cpus: int, hosts: str, directory: str) -> PoolConfig:
+    """Return the settings of a pool that runs any call. `directory` is its temporary directory."""
+    if hosts:
+        ranks = sum(int(host.rpartition(":")[2]) for host in hosts.split(","))
+    else:
+        ranks = run.settings.ranks or cpus
+
+    return PoolConfig(
+        endpoint=run.endpoint,
+        queue=(),
+        tasks="",
+        ranks=ranks,
+        state_dir=Path(directory, "pools"),
+        name=f"{NAME}/{tag}",
+        env={name: os.environ[name] for name in ("PENSTOCK_ENDPOINT",) if name in os.environ},
+        allow=(EVERYTHING,),
+        grace_s=SAVE_S if run.job else GRACE_S,
+        cancel_grace_s=0.5,
+        save_s=run.settings.save_ms / 1000,
+        hosts=hosts,
+        jobs_per_process=run.jobs_per_process,
+        is_private=bool(run.job),
+        cores=cpus,
+    )
 
 
 class _OrderFollower:
@@ -126,20 +133,17 @@ class _OrderFollower:
         RETIRE lets it finish its calls and exit.
         """
         table = self._client.table(TABLE)
-        config = self._config
         has_reported_ready = False
         try:
             while True:
-                # Pause between two polls. Until the pool is ready, the pause ends as soon as it becomes ready.
-                time.sleep(POLL_INTERVAL_S) if has_reported_ready else self._is_ready.wait(POLL_INTERVAL_S)
+                if has_reported_ready:
+                    time.sleep(POLL_INTERVAL_S)
+                else:
+                    self._is_ready.wait(POLL_INTERVAL_S)
+
                 if self._supervisor is not None and not has_reported_ready:
-                    # A pool on one node reports that node's ranks, cores, GPUs and memory, the first four fields of
-                    # `room`.
-                    room = None if config.hosts else resources_of(config, os.environ).room(config.ranks)
-                    # Write the row for both the batch job and this pool. `put` returns a true value, so this happens
-                    # only once.
-                    for name in {self._tag, self._id}:
-                        has_reported_ready = bool(table.put(f"ready/{name}", room and [*room[:4]]))
+                    self._report_ready()
+                    has_reported_ready = True
 
                 row = table.get(f"orders/{self._id}")
                 order = row and row.value
@@ -151,6 +155,17 @@ class _OrderFollower:
             with suppress(OSError):
                 sys.stderr.write(f"penstock: this pool exits, because its program has gone: {error.message}\n")
         _exit(self._directory, 0)
+
+    def _report_ready(self) -> None:
+        """Write the row `ready` for both the batch job and this pool. A pool on one node adds that node's resources."""
+        resources = None
+        if not self._config.hosts:
+            room = resources_of(self._config, os.environ).room(self._config.ranks)
+            resources = [room.ranks, room.cores, room.gpus, room.memory_bytes]
+
+        table = self._client.table(TABLE)
+        for name in {self._tag, self._id}:
+            table.put(f"ready/{name}", resources)
 
 
 def _exit(directory: str, status: int) -> NoReturn:

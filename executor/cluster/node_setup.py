@@ -93,11 +93,8 @@ def _expand_sourced(text: str, variables: dict[str, str], seen: set[str]) -> Ite
     for file, name, value in [*_STEP.findall(text), *((pattern, "", "") for pattern in files)]:
         expanded = _expand_word(file or value, variables | blank_search_paths)
         if name:
-            # Record the assignment, with a limited length. If its paths go through symbolic links, yield their targets.
             variables[name] = expanded[:4096]
-            for path in (entry for entry in expanded.split(os.pathsep) if "/" in entry and "\0" not in entry):
-                if (target := os.path.realpath(path)) != os.path.abspath(path):
-                    yield f"# {target}"
+            yield from _list_link_targets(expanded)
         if file:
             for path in sorted(glob.glob(expanded)) or [expanded]:
                 if path not in seen and os.path.isfile(path) and os.access(path, os.R_OK):
@@ -105,5 +102,14 @@ def _expand_sourced(text: str, variables: dict[str, str], seen: set[str]) -> Ite
                     yield from _expand_sourced(os.fsdecode(Path(path).read_bytes()), variables, seen)
 
 
+def _list_link_targets(value: str) -> Iterator[str]:
+    """Yield a comment with the real path for each path in a variable's value that goes through a symbolic link."""
+    for path in value.split(os.pathsep):
+        is_path = "/" in path and "\0" not in path
+        if is_path and (target := os.path.realpath(path)) != os.path.abspath(path):
+            yield f"# {target}"
+
+
 def _expand_word(word: str, variables: dict[str, str]) -> str:
+    """Remove the quotation marks from a word of the shell, and expand its variables and its `~`."""
     return os.path.expanduser(Template(re.sub("[\"']", "", word)).safe_substitute(variables))

@@ -12,9 +12,10 @@ import shlex
 import signal
 import time
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from pathlib import Path
 from typing import Any, Final
 
 from ...alloc.allocation import (
@@ -83,15 +84,19 @@ def provide(run: Run, nodes: Nodes, endpoint: str, events_fd: int) -> None:
             while not stop_signals:
                 source.turn()
                 reporter.turn()
-                time.sleep(FAST_POLL_S if isinstance(source, Allocations) and not source.alive else POLL_INTERVAL_S)
+                has_no_allocation = isinstance(source, Allocations) and not source.alive
+                time.sleep(FAST_POLL_S if has_no_allocation else POLL_INTERVAL_S)
             is_idle = not any(queue.leased for queue in client.list_queues())
         finally:
             source.stop(IDLE_STOP_S if is_idle else STOP_S)
-            # UNFINISHED is the message that a pool logs if a worker did not finish its exit handlers.
-            if incomplete_logs := [
-                path for path in logs.glob("*.log") if UNFINISHED in read_log_tail(path, log_offsets.get(path, 0))
-            ]:
-                reporter.send_note(f"{UNFINISHED} in time, so its output may be incomplete: see {min(incomplete_logs)}")
+            _report_incomplete_logs(reporter, logs, log_offsets)
+
+
+def _report_incomplete_logs(reporter: Reporter, logs: Path, log_offsets: Mapping[Path, int]) -> None:
+    """Warn if a log in the directory `logs` says, after its offset, that a worker did not finish its exit handlers."""
+    paths = [path for path in logs.glob("*.log") if UNFINISHED in read_log_tail(path, log_offsets.get(path, 0))]
+    if paths:
+        reporter.send_note(f"{UNFINISHED} in time, so its output may be incomplete: see {min(paths)}")
 
 
 def _lead_current_job(run: Run, client: Client, reporter: Reporter) -> lead.Lead:
@@ -137,15 +142,15 @@ class Reporter:
         for row in [*self._table.scan("errors/")]:
             self._table.delete(row.key)
             text, width = row.value
-            self.send_error(text, "", width) if width else self.send_note(text)
+            if width:
+                self.send_error(text, "", width)
+            else:
+                self.send_note(text)
 
         # The first pool that is ready reports its node's resources. The time limit stays as it was.
         if not self._has_room and (room := next((row.value for row in self._table.scan("ready/") if row.value), None)):
-            known_room = self.nodes.room
-            self._has_room, self.nodes = (
-                True,
-                self.nodes._replace(room=Room(*room)._replace(time_ms=known_room.time_ms)),
-            )
+            self._has_room = True
+            self.nodes = self.nodes._replace(room=Room(*room)._replace(time_ms=self.nodes.room.time_ms))
             # Every event includes `self.nodes`, so an empty event passes on the new description.
             self._send()
 
@@ -161,6 +166,15 @@ class Reporter:
     def _send(self, **event: Any) -> None:
         with suppress(BrokenPipeError):  # The program has been killed, so this process is about to be stopped.
             os.write(self._events_fd, json.dumps({**event, "nodes": self.nodes}).encode() + b"\n")
+
+
+def _count_finished_where_idle(pools: Mapping[str, list[PoolInfo]]) -> dict[str, int]:
+    """Return the number of finished calls for each allocation whose pools are all idle, by its tag."""
+    return {
+        tag: sum(pool.done + pool.failed for pool in tag_pools)
+        for tag, tag_pools in pools.items()
+        if all(pool.phase == "ready" and not pool.in_hand for pool in tag_pools)
+    }
 
 
 class Allocations:
@@ -189,10 +203,7 @@ class Allocations:
         now_ms = time.time_ns() // 1_000_000
         nodes = self._reporter.nodes
         demand = self._client.demand(FUNCTIONS_QUEUE)
-        pools: dict[str, list[PoolInfo]] = {}
-        if self.alive:
-            for pool in self._client.pools():
-                pools.setdefault(pool.name.removeprefix(f"{NAME}/"), []).append(pool)
+        pools = self._list_pools()
 
         # Find out what has happened to the allocations and their calls.
         seen = Observation(now_ms, self._poll_manager(pools, now_ms), pools, demand)
@@ -205,16 +216,13 @@ class Allocations:
         settings = replace(self._run.settings, ranks=ranks, cpus=cores, gpus=gpus or 0, memory_bytes=memory_bytes)
         sizes, blocking, spare = plan_allocations(settings, nodes, self._learned, self.alive, seen)
 
-        idle_tags = [
-            tag
-            for tag, tag_pools in pools.items()
-            if all(pool.phase == "ready" and not pool.in_hand for pool in tag_pools)
-        ]
-        is_waiting = any(kind.ready for kind, _ in select_fitting_kinds(demand, nodes))
         # Measure for how long each condition has held: an allocation is idle with an unchanged number of finished
         # calls, a pending allocation is spare, or "calls" are waiting.
-        finished_counts = {tag: sum(pool.done + pool.failed for pool in pools[tag]) for tag in idle_tags}
-        ages = self._update_ages([*finished_counts.items(), *spare, *["calls"] * is_waiting], now_ms)
+        finished_counts = _count_finished_where_idle(pools)
+        conditions: list[object] = [*finished_counts.items(), *spare]
+        if any(kind.ready for kind, _ in select_fitting_kinds(demand, nodes)):
+            conditions.append("calls")
+        ages = self._update_ages(conditions, now_ms)
         idle_ms = {tag: ages[tag, done] for tag, done in finished_counts.items()}
 
         # Carry out the plan. Nothing is submitted while the batch system cannot list its jobs.
@@ -235,7 +243,16 @@ class Allocations:
         while self.alive and time.monotonic() < end_s and self._client.pools():
             time.sleep(FAST_POLL_S)
 
+    def _list_pools(self) -> dict[str, list[PoolInfo]]:
+        """Return the running pools by the tag of their allocation."""
+        pools: dict[str, list[PoolInfo]] = {}
+        if self.alive:
+            for pool in self._client.pools():
+                pools.setdefault(pool.name.removeprefix(f"{NAME}/"), []).append(pool)
+        return pools
+
     def _update_ages(self, conditions: Sequence[object], now_ms: int) -> dict[object, int]:
+        """Record which conditions hold now, and return for how many milliseconds each has held without a break."""
         self._since_ms = {condition: self._since_ms.get(condition, now_ms) for condition in conditions}
         return {condition: now_ms - since_ms for condition, since_ms in self._since_ms.items()}
 
@@ -280,7 +297,8 @@ class Allocations:
         previous = self.alive
         self.alive = []
         for old in previous:
-            self.alive.append(new := update_allocation(old, seen.listing, seen.pools.get(old.tag, ()), seen.now_ms))
+            new = update_allocation(old, seen.listing, seen.pools.get(old.tag, ()), seen.now_ms)
+            self.alive.append(new)
             if new.was_ready and not old.was_ready:
                 self._proven_sizes.add(new.nodes)
                 self._failures[new.nodes] = 0
@@ -289,8 +307,8 @@ class Allocations:
         for old, new in zip(previous, [*self.alive], strict=True):
             if new.reason and not old.reason:
                 self._report_end(new, seen.now_ms)
-                # The list is empty if the allocation has already ended.
-                self._cancel([new] * new.is_alive)
+                if new.is_alive:
+                    self._cancel([new])
         self.alive = [allocation for allocation in self.alive if allocation.is_alive]
 
         if seen.listing is not None:
@@ -338,18 +356,18 @@ class Allocations:
         reason = allocation.reason
         log = self._run.log_of(allocation.tag)
         job = f"the {self._manager.NAME} job {allocation.job}"
-        log_text = f"{log} ends with:\n{text}" if (text := read_log_tail(log)) else ""
+        log_tail = read_log_tail(log)
+        log_text = f"{log} ends with:\n{log_tail}" if log_tail else ""
 
         if reason == REFUSED:
             self._on_failure(allocation.nodes, f"{job} can never start: {allocation.note}", "", now_ms)
-        # If a pool has started, only an unexpected end is mentioned. For a cancelled job, the log is added only if it
-        # mentions memory.
+        # If a pool has started, only an unexpected end is mentioned.
         elif allocation.was_ready or self._reporter.has_started(allocation.tag):
             if reason in (FAILED, FAILED_START, NODE_LOST, PREEMPTED, CANCELLED):
                 message = f"{job} has ended ({reason.replace('_', ' ')}), and its unfinished calls start again"
-                self._reporter.send_note(
-                    f"{message}. {log_text}" if reason != CANCELLED or "memory" in log_text else message
-                )
+                if reason != CANCELLED or "memory" in log_text:
+                    message += f". {log_text}"
+                self._reporter.send_note(message)
         elif reason == CANCELLED:
             self._proven_sizes.add(allocation.nodes)  # Somebody has cancelled it, so the next one may well work.
             # Moving the time back by PAUSE_MS lets the first retry start at once.
@@ -377,50 +395,61 @@ class Allocations:
             for allocation in self.alive
             if allocation.nodes >= size and not allocation.reason and (allocation.started_ms or is_submission)
         ]
-        if alternatives or ((is_temporary or size in self._proven_sizes) and self._failures[size] < FAILURES_MAX):
+        may_work_later = is_temporary or size in self._proven_sizes
+        if alternatives or (may_work_later and self._failures[size] < FAILURES_MAX):
             # The pause doubles with each failure, up to 16 times PAUSE_MS.
             self._next_ms[size] = now_ms + (PAUSE_MS << min(self._failures[size] - 1, 4))
             if self._failures[size] == 1 or not alternatives:
-                self._reporter.send_note(text + "; trying again" * is_temporary)
+                self._reporter.send_note(f"{text}; trying again" if is_temporary else text)
             return
 
         # Give up, and start counting from zero again for later calls, which may submit again after QUIET_MS.
         self._failures[size] = 0
         self._next_ms[size] = time.time_ns() // 1_000_000 + QUIET_MS
         # If the default size has failed, all calls fail. Otherwise only those fail that need this many nodes.
-        self._reporter.send_error(text.strip(), hint, 1 if size == self._run.settings.nodes else size)
+        width = 1 if size == self._run.settings.nodes else size
+        self._reporter.send_error(text.strip(), hint, width)
 
     def _submit(self, size: int, now_ms: int) -> None:
         """Submit a batch job of `size` nodes that starts pools, and add it to `alive`, or record the failure."""
-        run = self._run
-        manager = self._manager
         tag = secrets.token_hex(3)
-        settings = replace(run.settings, nodes=size)
+        script = self._make_batch_script(tag, size)
+        allocation = Allocation(tag, size, self._run.settings.time_ms, now_ms, since_ms=now_ms)
+        record_batch_job(self._run.study, self._manager, tag)
 
-        command = shlex.join([*python_command(), "-P", "-m", lead.__name__, str(run.directory), tag])
-        lines = ["#!/bin/bash", *manager.header(settings, job_name(tag), str(run.log_of(tag))), "set -e"]
-        lines += [f". {shlex.quote(str(run.directory / ENVIRONMENT))}", f"cd {shlex.quote(settings.folder)}"]
-        lines += [trace_sourced_files(settings.setup), f"export PENSTOCK_ENDS={manager.end_time_expression(settings)}"]
-        lines += [manager.as_step(settings, command) if size == 1 else f"exec {command}", ""]
-
-        allocation = Allocation(tag, size, settings.time_ms, now_ms, since_ms=now_ms)
-        record_batch_job(run.study, manager, tag)
         try:
-            allocation = replace(allocation, state=WAITING, job=manager.submit("\n".join(lines), run_program))
+            allocation = replace(allocation, state=WAITING, job=self._manager.submit(script, run_program))
         except ManagerTimedOut as error:  # The next listing shows whether the job exists.
             allocation = replace(allocation, made_ms=time.time_ns() // 1_000_000)
             self._timeout_error = error.message
             self._reporter.send_note(f"{error.message}; checking whether the job exists")
         except ManagerFailed as error:
-            is_unreachable = (
-                re.search("Unable to contact|standby mode|cannot connect to server", error.message) is not None
-            )
+            is_unreachable = bool(re.search("Unable to contact|standby mode|cannot connect to server", error.message))
             self._on_failure(size, error.message, error.hint, now_ms, is_submission=True, is_temporary=is_unreachable)
             return
         self.alive.append(allocation)
         self._listed_ms = now_ms
 
+    def _make_batch_script(self, tag: str, size: int) -> str:
+        """Return a script that takes over the program's variables and directory, runs `setup`, and starts a lead."""
+        run = self._run
+        manager = self._manager
+        settings = replace(run.settings, nodes=size)
+        command = shlex.join([*python_command(), "-P", "-m", lead.__name__, str(run.directory), tag])
+        lines = [
+            "#!/bin/bash",
+            *manager.header(settings, job_name(tag), str(run.log_of(tag))),
+            "set -e",
+            f". {shlex.quote(str(run.directory / ENVIRONMENT))}",
+            f"cd {shlex.quote(settings.folder)}",
+            trace_sourced_files(settings.setup),
+            f"export PENSTOCK_ENDS={manager.end_time_expression(settings)}",
+            manager.as_step(settings, command) if size == 1 else f"exec {command}",
+        ]
+        return "\n".join(lines) + "\n"
+
     def _cancel(self, allocations: Sequence[Allocation]) -> None:
+        """Cancel the batch jobs of these allocations. They stay in `alive`, with a `reason`, until they have ended."""
         try:
             cancel_jobs(self._manager, [allocation.job for allocation in allocations if allocation.job])
         except ManagerFailed as error:  # They are cancelled again at the end.

@@ -73,7 +73,10 @@ class Run:
         # Prefer the batch system of the enclosing job, then the one that the user has named, then one that is
         # installed. If there is none, the name stays None.
         with suppress(InvalidArgument):
-            manager_name = enclosing[0] if enclosing else manager_name or detect_manager()
+            if enclosing:
+                manager_name = enclosing[0]
+            elif not manager_name:
+                manager_name = detect_manager()
 
         # Create preliminary settings, which checks them. Inside a batch job, and without a batch system, only the
         # settings that apply everywhere can be wrong, so no manager is given then.
@@ -91,10 +94,9 @@ class Run:
         # Build the final settings. By default, a node has one rank for each GPU.
         gpus = settings.gpus
         if job_id:
-            gpus = _count_gpus_per_node(
-                MANAGERS[manager_name].list_job_nodes(run_program, os.environ) if manager_name == "slurm" else []
-            )
-        fields |= {"cpus": 1} if job_id else {}
+            job_nodes = MANAGERS["slurm"].list_job_nodes(run_program, os.environ) if manager_name == "slurm" else []
+            gpus = _count_gpus_per_node(job_nodes)
+            fields["cpus"] = 1
         fields["ranks"] = settings.ranks or gpus or None
         settings = Allocator(**fields, manager=manager_name)
         run = cls(directory, settings, job_id, request["path"], request["jobs_per_process"], address)
@@ -122,13 +124,16 @@ class Run:
     @property
     def listen(self) -> Endpoint:
         """The endpoint on which the broker listens for the nodes. Raises InvalidArgument."""
-        address = self.address if re.search(r":\d+$", self.address) else f"{self.address or '0.0.0.0'}:{ANY_PORT}"
+        address = self.address
+        if not re.search(r":\d+$", address):  # It has no port.
+            address = f"{address or '0.0.0.0'}:{ANY_PORT}"
         return parse(to_listen(f"tcp://{address}", "address"))
 
     def read_exports(self) -> dict[str, str]:
         """Return the variables that an allocation gets from the program."""
         tokens = shlex.split(os.fsdecode((self.directory / ENVIRONMENT).read_bytes()))
-        return {name: value for name, _, value in (assignment.partition("=") for assignment in tokens[1::2])}
+        assignments = tokens[1::2]  # Each follows the word `export`.
+        return {name: value for name, _, value in (assignment.partition("=") for assignment in assignments)}
 
     def log_of(self, tag: str) -> Path:
         return self.study / LOGS / f"{tag}.log"
@@ -139,9 +144,9 @@ class Run:
     def list_job_nodes(self) -> list[Node]:
         """Return the nodes of the batch job that this process is in. Raises ManagerFailed."""
         nodes = self.manager.list_job_nodes(run_program, os.environ)
-        return (
-            nodes if self.job or not self.settings.cpus else [node._replace(cpus=self.settings.cpus) for node in nodes]
-        )
+        if self.job or not self.settings.cpus:
+            return nodes
+        return [node._replace(cpus=self.settings.cpus) for node in nodes]  # Use only the CPUs that were requested.
 
     def describe_nodes(self) -> Nodes:
         """Return what is known about the nodes before any pool has started. Raises ManagerFailed."""
@@ -160,13 +165,14 @@ class Run:
         is_on_node = "SLURMD_NODENAME" in os.environ or settings.manager == "pbs"
         # Round the GPUs down to a number that can be divided evenly among the ranks.
         gpus = _count_gpus_per_node(job_nodes) // ranks * ranks
-        room = Room(ranks, cpus, *((gpus, memory_of(os.environ)) if is_on_node else ()))
-        # The arguments after `room` are the number of nodes, `is_in_job`, and the total number of ranks.
-        return Nodes(room, len(job_nodes), True, sum(settings.ranks or node.cpus for node in job_nodes))
+        room = Room(ranks, cpus, gpus, memory_of(os.environ)) if is_on_node else Room(ranks, cpus)
+        total_ranks = sum(settings.ranks or node.cpus for node in job_nodes)
+        return Nodes(room, most=len(job_nodes), is_in_job=True, ranks=total_ranks)
 
     def write(self, keys: Keys, port: str) -> None:
         """Write the keys, the settings and the environment that the nodes need, once the broker listens at `port`."""
-        hosts = [self.listen.host] if self.listen.host not in ("0.0.0.0", "::") else _find_local_addresses()
+        listens_everywhere = self.listen.host in ("0.0.0.0", "::")
+        hosts = _find_local_addresses() if listens_everywhere else [self.listen.host]
         address = Address("", {str(Endpoint(host, port)): keys.broker.public for host in hosts})
         fields = {name: value for name, value in vars(self).items() if name != "directory"}
         # The calls get the program's own PENSTOCK variables, as they do with `Executor.local`.
@@ -209,7 +215,8 @@ def write_private(path: Path, text: str) -> None:
 def read_log_tail(path: Path, start: int = 0) -> str:
     """Return the end of a log from the position `start` on, or "" if there is none."""
     with suppress(OSError), path.open("rb") as file:
-        file.seek(max(start, file.seek(0, os.SEEK_END) - 2_000))
+        size = file.seek(0, os.SEEK_END)
+        file.seek(max(start, size - 2_000))
         return "\n".join(file.read().decode(errors="replace").strip().splitlines()[-12:])
     return ""
 

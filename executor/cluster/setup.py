@@ -74,13 +74,17 @@ def mark_variables(setup: str, old_environment: Mapping[str, str], path: list[st
     # Record the state of the files that `setup` has used, unless it only assigns variables.
     files = [(kind, name, state_of(kind, name)) for kind, name in sorted({*_find_used_files(setup, old_environment)})]
     only_assigns = all(map(_ASSIGNS.fullmatch, re.split(r"[;\n]", setup)))
-    os.environ[SETUP_FILES] = (
-        "" if only_assigns else Record((*files,), "", socket.gethostname(), "", False).pack().hex()
-    )
+    if only_assigns:
+        os.environ[SETUP_FILES] = ""
+    else:
+        record = Record(tuple(files), directory="", host=socket.gethostname(), prefix="", is_incomplete=False)
+        os.environ[SETUP_FILES] = record.pack().hex()
 
-    # Record a digest of each variable that it has changed. Each item is a name and a value.
-    changed = (item for item in os.environ.items() if item[0] != SETUP and old_environment.get(item[0]) != item[1])
-    os.environ[OF_SETUP] = " ".join(digest_of_variable(*item).hex() for item in changed)
+    # Record a digest of each variable that it has changed.
+    changed = {
+        name: value for name, value in os.environ.items() if name != SETUP and old_environment.get(name) != value
+    }
+    os.environ[OF_SETUP] = " ".join(digest_of_variable(name, value).hex() for name, value in changed.items())
     os.environ[PATH_BEFORE] = old_environment.get("PATH", "")
     os.environ[LIBRARY_PATH_BEFORE] = old_environment.get("LD_LIBRARY_PATH", "")
 
@@ -103,6 +107,7 @@ def path_after_setup(path: list[str]) -> list[str]:
     if not os.environ.get(SETUP_PATH):
         return path
     entries = _split_path(os.environ.get("PYTHONPATH", ""))
+    # Python puts PYTHONPATH behind the script's directory, which comes first, and before the standard library.
     later_entries = {*entries, sysconfig.get_path("stdlib")}
     position = next((number for number, entry in enumerate(path) if number and entry in later_entries), len(path))
     return [*dict.fromkeys([*path[:position], *entries, *path[position:]])]
@@ -113,8 +118,7 @@ def _find_used_files(setup: str, old_environment: Mapping[str, str]) -> Iterator
 
     Each item is a kind of use and a path: READ for a file, LINK for a link, or LISTED for a directory with a pattern.
     """
-    # `trace_sourced_files` has put a line into this variable for each script: its working directory, a tab, and its
-    # name.
+    # `trace_sourced_files` has put a line into this variable for each script: its directory, a tab, and its name.
     paths = (os.path.join(*line.split("\t")) for line in os.environ.pop(_SOURCED, "").splitlines())
     # The scripts of the system may differ between nodes.
     scripts = [path for path in paths if os.path.isfile(path) and is_data(path, os.getcwd())]
@@ -122,30 +126,33 @@ def _find_used_files(setup: str, old_environment: Mapping[str, str]) -> Iterator
 
     # Both Lmod and Environment Modules list the names and the files of the loaded modules in these variables.
     names, files = (os.environ.get(variable, "").split(":") for variable in ("LOADEDMODULES", "_LMFILES_"))
-    # Collect all words of `setup`, of its scripts, and of the lines in which module files load other modules.
-    # `read_metadata_file` returns the text of a file.
-    load_commands = re.findall(
-        r"\b(?:load|add|depends.on|prereq)\b.*", "\n".join(read_metadata_file("", path) for path in files)
-    )
-    mentioned_names = {
-        *re.findall(
-            r"[\w./+-]+", "\n".join([setup, *load_commands, *(read_metadata_file("", path) for path in scripts)])
-        )
-    }
+    mentioned_names = _collect_words(setup, scripts, files)
+    files_before = ["", *old_environment.get("_LMFILES_", "").split(":")]
 
-    # A module has its default version if only its name without the version is mentioned. A module counts if it is
-    # mentioned, or was not loaded before `setup`. The files that it includes count too.
     for name, file in zip(names, files, strict=False):
+        # A module has its default version if only its name without the version is mentioned.
         is_default = name not in mentioned_names and os.path.dirname(name) in mentioned_names
-        if is_default or name in mentioned_names or file not in ["", *old_environment.get("_LMFILES_", "").split(":")]:
+        if is_default or name in mentioned_names or file not in files_before:
             included = re.findall(r"""\b(?:source|dofile)\b[^/\n]*[\s"'](/[^\s"']+)""", read_metadata_file("", file))
             yield from ((READ, path) for path in [file, *included])
-        # The default version depends on the versions in the directory, on its link `default`, and on its settings
-        # files.
         if is_default:
-            directory = os.path.dirname(file)
-            yield from ((LISTED, f"{directory}\0*"), (LINK, f"{directory}/default"))
-            yield from ((READ, f"{directory}/{filename}") for filename in (".version", ".modulerc", ".modulerc.lua"))
+            yield from _list_default_selectors(os.path.dirname(file))
+
+
+def _collect_words(setup: str, scripts: list[str], module_files: list[str]) -> set[str]:
+    """Return the words of `setup`, of its scripts, and of the lines in which module files load other modules."""
+    module_text = "\n".join(read_metadata_file("", path) for path in module_files)
+    load_commands = re.findall(r"\b(?:load|add|depends.on|prereq)\b.*", module_text)
+    script_texts = [read_metadata_file("", path) for path in scripts]
+    return set(re.findall(r"[\w./+-]+", "\n".join([setup, *load_commands, *script_texts])))
+
+
+def _list_default_selectors(directory: str) -> Iterator[tuple[int, str]]:
+    """Yield what selects the default among the versions of a module in `directory`, as kinds of use and paths."""
+    yield LISTED, f"{directory}\0*"
+    yield LINK, f"{directory}/default"
+    for filename in (".version", ".modulerc", ".modulerc.lua"):
+        yield READ, f"{directory}/{filename}"
 
 
 def _find_conflicts(added: list[str], path: list[str]) -> Iterator[str]:
@@ -163,7 +170,9 @@ def _find_conflicts(added: list[str], path: list[str]) -> Iterator[str]:
     # Find the modules in the added directories that the program would import from another file.
     names = (module.name for module in pkgutil.iter_modules(added))
     if duplicates := sorted(name for name in names if _file_of(name, path) not in (None, _file_of(name, added))):
-        names_text = ", ".join(duplicates[:5]) + " and more" * (len(duplicates) > 5)
+        names_text = ", ".join(duplicates[:5])
+        if len(duplicates) > 5:
+            names_text += " and more"
         yield f"`setup` puts another copy of {names_text} into PYTHONPATH, so calls may mix it with the script's copy"
 
 

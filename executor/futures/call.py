@@ -1,4 +1,9 @@
-"""What the executor knows about one call, and how the outcome of its job resolves its future."""
+"""What the executor knows about one call, and how the outcome of its job resolves its future.
+
+A call's *inputs* are the calls whose futures are among its arguments. It *joins* a job that was submitted for an equal
+call, and calls that wait for the same job are *twins*. An *incarnation* tells a queue from an earlier queue with the
+same name.
+"""
 
 import threading
 from collections import Counter
@@ -107,7 +112,9 @@ class Call(Sample):
     def incarnation(self) -> str:
         """The incarnation of the job's queue. The job must be stored."""
         receipt = self.receipt
-        return (receipt.incarnation if isinstance(receipt, KnownJob) else incarnation_of(receipt)) or ""
+        if isinstance(receipt, KnownJob):
+            return receipt.incarnation or ""
+        return incarnation_of(receipt) or ""
 
     def is_done(self) -> bool:
         return (future := self._future) is None or future.done()
@@ -140,7 +147,14 @@ class Call(Sample):
         reader = self.reader
         spans = [(self.receipt.wait(), 1)]  # A span is an offset and a number of jobs.
         return Source(
-            reader.connection, reader.queue, spans, False, self.is_pickled, classes, self.versioned, self.incarnation
+            reader.connection,
+            reader.queue,
+            spans,
+            is_array=False,
+            is_pickled=self.is_pickled,
+            classes=classes,
+            versioned=self.versioned,
+            incarnation=self.incarnation,
         )
 
     def as_argument(self, future: Future[Any]) -> Any:
@@ -150,13 +164,15 @@ class Call(Sample):
         """
         if self.reader.keep_as_input(self):
             return future
+
         wait([future])
-        return future if future.cancelled() or future.exception() is not None else self.get_original_result(future)
+        if future.cancelled() or future.exception() is not None:
+            return future
+        return self.get_original_result(future)
 
     def get_original_result(self, future: Future[Any]) -> Any:
         """Return the result as the call has returned it, or warn if only the copy that the program has read is left."""
-        # Once the program has read the result, it may have changed it, so decode the stored outcome again if it was
-        # kept.
+        # The program may have changed a result that it has read, so decode the outcome again if it was kept.
         if self._original is not None and self.is_read:
             with suppress(PenstockError):  # A large result may have been deleted.
                 return self.reader.loader.value_of(self._original, self.is_pickled, self.classes)
@@ -179,9 +195,9 @@ class Call(Sample):
 
         # `first_error` describes the first of this call's inputs that did not succeed, if there is one.
         first_error = first_error_of(outcome) if self.has_inputs else None
-        # If the executor has itself cancelled this job's input, for example for lack of nodes, raise the reason for
-        # that.
-        if (refusals := self.reader.refusals) and (cause := first_error_of(outcome)) and cause.id in refusals:
+        # If the executor has itself cancelled an input, for example for lack of nodes, raise the reason for that.
+        refusals = self.reader.refusals
+        if refusals and (cause := first_error_of(outcome)) and cause.id in refusals:
             self.fail(refusals[cause.id])
             return
         # The future is cancelled if its own job, or one of its inputs, was cancelled on request.
@@ -202,12 +218,12 @@ class Call(Sample):
         try:
             error: Exception | None = outcome.error
             if error is None:
-                value = (loader.defer_loading if self.is_input else loader.value_of)(outcome, is_pickled, self.classes)
+                load = loader.defer_loading if self.is_input else loader.value_of
+                value = load(outcome, is_pickled, self.classes)
             elif first_error is not None and first_error.status == JobStatus.DEAD:
                 # The input's exception may be unpickled only if it comes from the same queue.
-                error = loader.exception_of_stage(
-                    first_error, is_pickled and first_error.id.startswith(f"{outcome.queue}/")
-                )
+                may_unpickle = is_pickled and first_error.id.startswith(f"{outcome.queue}/")
+                error = loader.exception_of_stage(first_error, may_unpickle)
             else:
                 error = exception_of(loader.with_whole_error(outcome, is_pickled), error, is_pickled, self.classes)
         except Exception as exception:  # Unpickling can raise anything.
@@ -236,6 +252,7 @@ class Call(Sample):
             self._future = None
 
     def end_cancelled(self) -> None:
+        """Cancel the future, and wake up `concurrent.futures.wait`. The job itself is not cancelled here."""
         if (future := self._future) is not None:
             if Future.cancel(future) and self._cancel_notified.acquire(blocking=False):
                 future.set_running_or_notify_cancel()

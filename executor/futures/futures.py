@@ -1,4 +1,8 @@
-"""The futures that an executor returns, and a cheaper stand-in for results that were reused."""
+"""The futures that an executor returns, and a cheaper stand-in for results that were reused.
+
+With reuse, equal calls run separately as long as the result of an earlier one is *unread*, as `reuse/samples.py`
+explains. That is why these classes call `mark_read`.
+"""
 
 from collections import deque
 from collections.abc import Callable
@@ -51,15 +55,18 @@ class JobFuture(Handle, Future[Any]):
     def exception(self, timeout: float | None = None) -> BaseException | None:
         """Wait for the call, and return the exception that `result` raises, or `None`."""
         error = super().exception(timeout)
-        return self._result.error() if error is None and type(self._result) is Unloaded else error
+        if error is None and type(self._result) is Unloaded:  # Loading the result may still fail.
+            return self._result.error()
+        return error
 
     def __repr__(self) -> str:
         job = "" if self._call.receipt.offset is None else f" {self._call.reader.queue}/{self._call.receipt.offset}"
-        failed = self._exception is not None and f"raised {type(self._exception).__name__}"
         if self.cancelled():
             state = "cancelled"
+        elif self._exception is not None:
+            state = f"raised {type(self._exception).__name__}"
         elif self.done():
-            state = failed or "done"
+            state = "done"
         else:
             state = "pending"
         return f"<JobFuture{job} {state}>"

@@ -1,4 +1,8 @@
-"""Turns the outcomes of an executor's calls into their values and exceptions, at once or on request."""
+"""Turns the outcomes of an executor's calls into their values and exceptions, at once or on request.
+
+A large result is stored apart, and its outcome has only a *stub* that refers to it. A private broker keeps such results
+in files, which are *durable* in a study. `classes` finds the program's own classes that a reused result refers to.
+"""
 
 import logging
 import threading
@@ -139,7 +143,9 @@ class ResultLoader:
         # A small result is in the outcome itself. A large one is stored separately, and the outcome has only a stub,
         # which is recognized by MARK.
         if outcome.data is None or not outcome.data.startswith(MARK, MARK_OFFSET):
-            return _unpickle(classes, load_result, outcome.value) if pickled else outcome.value
+            if pickled:
+                return _unpickle(classes, load_result, outcome.value)
+            return outcome.value
 
         stub = outcome.data
         # Work on a copy, because the stub is replaced with the downloaded data.
@@ -151,25 +157,33 @@ class ResultLoader:
         # A large pickle is read as a file, after the same check of the code's version that reading a small value makes.
         warn_of_other_code(outcome)
         files = files_of(self._connection)
-        with open_pickle(self._download, files, self._queue, outcome.offset, stub, classes is not None) as file:
+        is_old = classes is not None
+        with open_pickle(self._download, files, self._queue, outcome.offset, stub, is_old) as file:
             return _unpickle(classes, load_result, file)
 
     def with_whole_error(self, outcome: JobOutcome, pickled: bool) -> JobOutcome:
         """Return a dead job's outcome with the whole pickle of its exception, which the job saves if it is large."""
-        if pickled and outcome.data and SAVED_ERROR.encode() in outcome.data:
-            error = values.unpack(outcome.data)
-            if bytes(error.get("pickle") or b"").endswith(SAVED_ERROR.encode()):
-                data = self._download(partial(read_saved_inline, outcome.queue, outcome.offset, SAVED_ERROR))
-                outcome = copy(outcome)
-                outcome.data = values.pack(error | {"pickle": values.unpack(data)}) if data else outcome.data
+        marker = SAVED_ERROR.encode()  # If the whole pickle was saved, the pickle in the outcome ends with this.
+        if not (pickled and outcome.data and marker in outcome.data):
+            return outcome
+        error = values.unpack(outcome.data)
+        if not bytes(error.get("pickle") or b"").endswith(marker):
+            return outcome
+
+        saved = self._download(partial(read_saved_inline, outcome.queue, outcome.offset, SAVED_ERROR))
+        outcome = copy(outcome)
+        if saved:
+            outcome.data = values.pack(error | {"pickle": values.unpack(saved)})
         return outcome
 
     def defer_loading(self, outcome: JobOutcome, pickled: bool, classes: namesakes.Reached | None) -> Unloaded:
         """Return the value of a job that is done, in a form that loads it on request."""
         value = Unloaded(partial(self.value_of, outcome, pickled, classes))
         files = files_of(self._connection)
-        if files is not None and is_stub(outcome.data or b"") and not (pickled and files.is_durable):
-            self._in_broker[value] = outcome, pickled, classes
+        if files is not None and is_stub(outcome.data or b""):
+            outlives_broker = pickled and files.is_durable
+            if not outlives_broker:
+                self._in_broker[value] = outcome, pickled, classes
         return value
 
     def detach(self) -> None:
@@ -181,7 +195,7 @@ class ResultLoader:
         for number, (value, (outcome, pickled, classes)) in enumerate([*self._in_broker.items()]):
             with suppress(PenstockError, OSError):  # The future then raises the error when it loads the result.
                 if value.load is not None and pickled and number < OPEN_FILES_MAX:
-                    file = open_pickle(self._download, files, self._queue, outcome.offset, outcome.data, False)
+                    file = open_pickle(self._download, files, self._queue, outcome.offset, outcome.data, is_old=False)
                     value.load = partial(_load_and_close, file, classes)
                     weakref.finalize(value, file.close)
                     continue
@@ -191,7 +205,9 @@ class ResultLoader:
         """Read a part of a large result. Keep trying during an outage, as for the outcomes themselves."""
         while True:
             try:
-                return (self._connection.run if self._connection.dead is None else self._run_after_close)(steps())
+                if self._connection.dead is None:
+                    return self._connection.run(steps())
+                return self._run_after_close(steps())
             except (Timeout, NoQuorum, SessionExpired) as error:
                 if not threading.main_thread().is_alive():
                     raise
@@ -200,7 +216,7 @@ class ResultLoader:
     def _run_after_close[T](self, steps: Steps[T]) -> T:
         """Read from a shared broker with a new connection, because a future outlives its executor."""
         closed_connection = self._connection
-        if closed_connection.session.files is not None:
+        if closed_connection.session.files is not None:  # A private broker has ended with its executor.
             return self._connection.run(steps)
         if self._late_connection is None:
             self._late_connection = closed_connection.open_another()

@@ -41,7 +41,9 @@ class _SlotFiller(_Unpickler):
         return bytecode.guard_global(module, name, super().find_class(module, name))
 
     def _build(self: Any) -> None:
+        """Set the state of an object, without the dictionary in that state if the object has only slots."""
         instance, state = self.stack[-2:]
+        # The state of an object with slots is a pair of its dictionary and its slots.
         if type(state) is tuple and not hasattr(instance, "__dict__") and not hasattr(instance, "__setstate__"):
             self.stack[-1] = None, state[1]
         self.load_build()

@@ -1,4 +1,8 @@
-"""Forwarding of what an executor's calls print in the pool, by reading the logs of their jobs."""
+"""Prints what an executor's calls print in the pool, by reading the logs of their jobs.
+
+The broker keeps only the latest lines of a job's *log*. A call that prints more also saves a *transcript* with its
+whole output. A line that starts with NOTE is a warning of the pool, and a *gap* is a line that stands for missing ones.
+"""
 
 import logging
 import sys
@@ -63,7 +67,10 @@ class LogPrinter:
         """Print the new log lines of the jobs in `offsets` that are currently running."""
         if self._prints and offsets:
             filters = {"status": JobStatus.RUNNING}
-            page = yield from search_jobs(self._queue, False, CONCURRENT_REQUESTS, min(offsets) - 1, False, filters)  # type: ignore[arg-type]
+            page = yield from search_jobs(
+                self._queue, newest=False, limit=CONCURRENT_REQUESTS, after=min(offsets) - 1, arguments=False,
+                wanted=filters,  # type: ignore[arg-type]
+            )  # fmt: skip
             running = (parse_id(job.id)[1] for job in page.jobs)
             yield from self.show([offset for offset in running if offset in offsets], has_ended=False)
 
@@ -87,7 +94,8 @@ class LogPrinter:
 
         printed = self._printed.setdefault(offset, _Printed())
         dropped = details["dropped"]  # the number of earlier lines that the broker has not kept
-        lines = [*map(str, details["lines"][max(0, printed.log_count - dropped) :])]
+        first_new = max(0, printed.log_count - dropped)
+        lines = [*map(str, details["lines"][first_new:])]
         if dropped > printed.log_count:
             lines.insert(0, transcript.GAP)
 
@@ -97,7 +105,8 @@ class LogPrinter:
                 yield from self._show_transcript(offset, details, printed)
                 return
             if transcript.SAVED_NAME in details["saved"]:
-                lines = printed.skip((yield from transcript.read_whole_output(self._queue, offset, details)))
+                whole_output = yield from transcript.read_whole_output(self._queue, offset, details)
+                lines = printed.skip(whole_output)
 
         self._print_lines(offset, lines, printed)
         if has_ended:

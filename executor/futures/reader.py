@@ -8,6 +8,7 @@ These terms are used below:
 
 - A `Call` is the executor's side of a future. Its "receipt" gives the job's offset once the broker has stored the job.
 - A call "joins" a job that was submitted for an equal call. Calls that wait for the same job are "twins".
+- The reader "adopts" a job that the code for reuse has found or submitted, and which therefore has no real receipt.
 - An "incarnation" tells a queue from an earlier queue with the same name. `QueueRef.tie` adds it to requests, so that
   they raise NotFound if the queue was deleted.
 - A result is "spent" if the broker may delete it, because its future has it and nothing else needs it.
@@ -62,13 +63,11 @@ PRINT_INTERVAL_S = 1.0
 HOLD_BACK_S = 0.02
 
 
-def _is_call(job: PackedJob) -> bool:
-    """Return whether a job is a pickled call, whose maker has already decided which values to store."""
-    return str((job.header or {}).get(TASK)).startswith(CALL)
-
-
 def _count_terms(call: Call, current: int) -> int:
-    return current if isinstance(call.receipt, KnownJob) else call.receipt._batch.terms  # noqa: SLF001
+    """Return how many changes of the term the client had seen when it sent a call, or `current` for an adopted job."""
+    if isinstance(call.receipt, KnownJob):
+        return current
+    return call.receipt._batch.terms  # noqa: SLF001
 
 
 def _is_exiting_after_ctrl_c() -> bool:
@@ -128,13 +127,17 @@ class FutureReader:
         `pickled` says whether the result is a pickle, and `make` creates the future. `begun` collects the futures of a
         `map`. The future is appended to it before this method can block, so that the caller can cancel it after Ctrl-C.
         """
-        # The arguments of a large job are stored apart. For a pickled call that fits easily into a message, its maker
-        # has already decided which values to store.
-        if len(job.body) >= self._least_spread and not (
-            _is_call(job) and len(job.body) < self.connection.session.max_message // 2
-        ):
+        if len(job.body) >= self._least_spread and not self._fits_as_it_is(job):
             return self._submit_large(job, pickled, begun, unpack, make)
         return self._submit(job, pickled, begun, unpack, make)
+
+    def _fits_as_it_is(self, job: PackedJob) -> bool:
+        """Return whether a job is a pickled call that fits easily into a message.
+
+        The maker of such a call has already decided which values to store apart.
+        """
+        is_call = str((job.header or {}).get(TASK)).startswith(CALL)
+        return is_call and len(job.body) < self.connection.session.max_message // 2
 
     def _submit(
         self,
@@ -177,6 +180,7 @@ class FutureReader:
             self._send_now()
 
     def _send_now(self) -> None:
+        """Stop holding jobs back, and send those that have been held."""
         with self._changed:
             if self._hold_until_s:
                 self._hold_until_s = 0.0
@@ -199,15 +203,22 @@ class FutureReader:
         `job` is None if the job was submitted for another call, which this future only joins. `ended` counts the final
         statuses of the calls of one function.
         """
-        call = call_of(future := AdoptedFuture(self, KnownJob(offset, cursor + 1, ref.incarnation), pickled))
+        future = AdoptedFuture(self, KnownJob(offset, cursor + 1, ref.incarnation), pickled)
+        call = call_of(future)
         call.is_joined = job is None
         call.ended = ended
         # A joined result comes from another call, so remember which classes of this program it may contain.
-        call.classes = namesakes.reached.get() if job is None else None
+        if call.is_joined:
+            call.classes = namesakes.reached.get()
+
         with self._changed:
-            # Make the reader thread go back to `cursor`, because the job may have finished since.
-            self._rewind_cursor = cursor if self._rewind_cursor is None else min(cursor, self._rewind_cursor)
+            self._rewind_to(cursor)  # The job may have finished since.
             return self._add(future, job, unpack, None)
+
+    def _rewind_to(self, cursor: int) -> None:
+        """Make the reader thread read the outcomes from this log position on again. The caller holds the lock."""
+        if self._rewind_cursor is None or cursor < self._rewind_cursor:
+            self._rewind_cursor = cursor
 
     def _add(self, future: JobFuture, job: PackedJob | None, unpack: Unpacker | None, begun: Begun | None) -> JobFuture:
         """Hand a future to the reader thread, and start that thread if needed. The caller holds the lock."""
@@ -267,13 +278,14 @@ class FutureReader:
 
         own_calls = [call for call in calls if not call.is_joined and call.is_stored()]
         count = len(joined)
+        cancellable_statuses = UNFINISHED if running else NOT_LEASED
         # Cancel the other calls' jobs at the broker, separately for each incarnation of the queue.
         for incarnation in {call.incarnation for call in own_calls}:
             tie = QueueRef(self.queue, incarnation).tie
             offsets = [call.receipt.wait() for call in own_calls if call.incarnation == incarnation]
             with suppress(NotFound):  # The queue was deleted, and the reader thread fails its futures.
                 infos = self._run(tie(fetch_statuses(self.queue, offsets)))
-                cancellable = [info.offset for info in infos if info.status in (UNFINISHED if running else NOT_LEASED)]
+                cancellable = [info.offset for info in infos if info.status in cancellable_statuses]
                 count += self._run(tie(cancel_jobs(self.queue, spans_of(cancellable))))
         return count
 
@@ -285,38 +297,42 @@ class FutureReader:
     def abort(self, fails_leased: bool) -> None:
         """Cancel all jobs. With `fails_leased`, the futures of leased jobs fail as if their processes had crashed."""
         calls = self.pending()
+        if not calls:
+            return
 
-        if calls and fails_leased:  # IN_HAND has the statuses of jobs that a pool has leased.
+        if fails_leased:  # IN_HAND has the statuses of jobs that a pool has leased.
             offsets = sorted({call.receipt.wait() for call in calls if call.is_stored()})
-            leased_offsets = {
-                info.offset for info in self._run(fetch_statuses(self.queue, offsets)) if info.status in IN_HAND
-            }
+            infos = self._run(fetch_statuses(self.queue, offsets))
+            leased_offsets = {info.offset for info in infos if info.status in IN_HAND}
             for call in calls:
                 if call.receipt.offset in leased_offsets:
                     call.fail(make_process_lost_error("the program has stopped the worker process that ran this call"))
 
-        if calls:
-            self.withdraw(calls, running=True)
+        self.withdraw(calls, running=True)
 
     def let_calls_save(self, only: Iterable[Call] | None = None) -> None:
         """In a study, give the running calls time to save their state or to return, and then cancel all calls.
 
         With `only`, do nothing if other calls are unfinished, because the program may still need those.
         """
-        if self.interrupt_study is not None:
-            with self._changed:
-                calls = self._collect_calls()
-            if only is not None and any(not call.is_done() for call in {*calls} - {*only}):
-                return
-            # Interrupt the study only if one of its jobs is still unfinished.
-            offsets = sorted({call.receipt.wait() for call in calls if call.is_stored()})
-            if any(info.status in UNFINISHED for info in self._run(fetch_statuses(self.queue, offsets))):
-                self.interrupt_study()
+        if self.interrupt_study is None:
+            return
+
+        with self._changed:
+            calls = self._collect_calls()
+        if only is not None and any(not call.is_done() for call in {*calls} - {*only}):
+            return
+
+        # Interrupt the study only if one of its jobs is still unfinished.
+        offsets = sorted({call.receipt.wait() for call in calls if call.is_stored()})
+        if any(info.status in UNFINISHED for info in self._run(fetch_statuses(self.queue, offsets))):
+            self.interrupt_study()
 
     def is_leased(self, call: Call) -> bool:
         offset = call.receipt.wait()
         ref = QueueRef(self.queue, call.incarnation)
-        return self._run(ref.tie(fetch_statuses(self.queue, [offset])))[0].status in IN_HAND
+        infos = self._run(ref.tie(fetch_statuses(self.queue, [offset])))
+        return infos[0].status in IN_HAND
 
     def keep_as_input(self, call: Call) -> bool:
         """Keep a call's result in the broker for a later call. Return false if it may already have been deleted."""
@@ -408,6 +424,7 @@ class FutureReader:
         self._fail_all(error, keeps_sent=bool(self._waiting))
 
     def _is_needed(self) -> bool:
+        """Return whether the reader thread has work left. If not, wake up the threads that wait for its end."""
         with self._changed:
             self._is_reading = bool(self._sent or self._waiting or self._arrays)
             if not self._is_reading:
@@ -416,7 +433,7 @@ class FutureReader:
 
     def _follow_queue(self) -> bool:
         """Turn to the queue of the oldest job in `_sent`, and return whether that is another queue than before."""
-        for call in self._sent[:1]:
+        for call in self._sent[:1]:  # This is the oldest call, if there is one.
             if call.is_stored() and call.incarnation != self._ref.incarnation:
                 self._ref = QueueRef(self.queue, call.incarnation)
                 self._first_errors = {}
@@ -440,21 +457,15 @@ class FutureReader:
             except PenstockError as error:
                 call.fail(error)
                 continue
-            # Stop at the first job of a new queue. It and all later calls are taken out of `sent`, so they stay in
-            # `_sent`.
+            # Stop at the first job of a new queue. It and all later calls stay in `_sent`.
             if call.incarnation != self._ref.incarnation:
                 del sent[index:]
                 break
             stored.append((offset, call))
 
-        # If the term has ever changed, a restore may have lost jobs. Check the calls that were sent in an earlier term.
-        if (terms := self.connection.session.terms).count:
+        if self.connection.session.terms.count:  # The term has changed at some time, so a restore may have lost jobs.
             self._fail_lost()
-            # `_count_terms` returns how many changes of the term the client had seen when it sent a call.
-            for term_count in {_count_terms(call, terms.count) for _, call in stored} - {terms.count}:
-                same_term = [(offset, call) for offset, call in stored if _count_terms(call, terms.count) == term_count]
-                lost = self._fail_if_lost(term_count, same_term)
-                stored = [entry for entry in stored if entry[1] not in lost]
+            stored = self._drop_lost(stored)
 
         with self._changed:
             for offset, call in stored:
@@ -463,15 +474,28 @@ class FutureReader:
             del self._sent[: len(sent)]
         return min([call.receipt.log_index for _, call in stored], default=None)
 
+    def _drop_lost(self, calls: list[tuple[int, Call]]) -> list[tuple[int, Call]]:
+        """Fail the calls of earlier terms whose jobs a restore has lost. Return the other pairs of offset and call."""
+        terms = self.connection.session.terms
+        earlier_counts = {_count_terms(call, terms.count) for _, call in calls} - {terms.count}
+        for term_count in earlier_counts:
+            same_term = [(offset, call) for offset, call in calls if _count_terms(call, terms.count) == term_count]
+            lost = self._fail_if_lost(term_count, same_term)
+            calls = [(offset, call) for offset, call in calls if call not in lost]
+        return calls
+
     def _fail_lost(self) -> None:
         """After a change of the primary, fail the waiting calls whose jobs a restore has lost."""
-        if (term_count := (terms := self.connection.session.terms).count) != self._terms:
-            lost = self._fail_if_lost(self._terms, [*self._waiting.items()])
-            with self._changed:
-                self._waiting = {offset: call for offset, call in self._waiting.items() if call not in lost}
-                position = terms.find_next(self._terms).start - 1  # The stream may be beyond the restored log.
-                self._rewind_cursor = position if self._rewind_cursor is None else min(position, self._rewind_cursor)
-                self._terms = term_count
+        terms = self.connection.session.terms
+        term_count = terms.count
+        if term_count == self._terms:
+            return
+
+        lost = self._fail_if_lost(self._terms, [*self._waiting.items()])
+        with self._changed:
+            self._waiting = {offset: call for offset, call in self._waiting.items() if call not in lost}
+            self._rewind_to(terms.find_next(self._terms).start - 1)  # The stream may be beyond the restored log.
+            self._terms = term_count
 
     def _fail_if_lost(self, term_count: int, calls: list[tuple[int, Call]]) -> set[Call]:
         """Fail the calls whose jobs a restore has lost, together with their twins, and return these calls.
@@ -507,12 +531,10 @@ class FutureReader:
         outcomes = self._run(self._ref.tie(stream.read_own(WAIT_MS, self._admit_and_list_offsets, may_filter)))
         self._fail_lost()
 
-        # Count the reads that return nothing, and check the pools at certain counts.
-        self._idle_reads = 0 if outcomes else self._idle_reads + 1
-        if self._idle_reads % VERSION_CHECK_READS == 1:
-            self._fail_for_other_python()
-        if self._idle_reads in WARN_AT_IDLE_READS and self._waiting and not self._is_patient:
-            self._warn_if_not_taken()
+        if outcomes:
+            self._idle_reads = 0
+        else:
+            self._count_idle_read()
 
         self._print_logs(stream.logged)
         saved_offsets = {*stream.saved}  # the jobs that have saved values
@@ -522,34 +544,39 @@ class FutureReader:
         self.spent.add_abandoned()
 
         # If no outcome has arrived, look for jobs that have ended without one, for example because they expired.
-        for outcome in outcomes or self._run(
-            self._ref.tie(find_ended_without_outcome(self.queue, list(self._waiting)))
-        ):
-            # Take the call out of `_waiting`. Its result is spent only if it is streamed or nothing else can read the
-            # queue, and if no later call needs it.
+        ended = outcomes or self._run(self._ref.tie(find_ended_without_outcome(self.queue, list(self._waiting))))
+        for outcome in ended:
+            has_saved = outcome.offset in saved_offsets
+            is_spent = False
             with self._changed:
                 call = self._waiting.pop(outcome.offset, None)
-                is_spent = call is not None and (call.is_streamed or self.spent.takes_all)
-                is_spent = (
-                    is_spent
-                    and call is not None
-                    and self._mark_if_spent(call, outcome, outcome.offset in saved_offsets)
-                )
+                # Only a result that is streamed, or whose queue nothing else can read, may be deleted early.
+                if call is not None and (call.is_streamed or self.spent.takes_all):
+                    is_spent = self._mark_if_spent(call, outcome, has_saved)
+
             # Resolve the call and all its twins, and unlink them.
             while call is not None:
                 call.settle(outcome)
                 call.twin, call = None, call.twin
             if is_spent:
-                self.spent.add(outcome, outcome.offset in saved_offsets)
+                self.spent.add(outcome, has_saved)
 
         if not outcomes:
-            with self._changed:  # Stop waiting for other programs' jobs if all futures that joined them are cancelled.
-                abandoned_offsets = [
-                    job_offset
-                    for job_offset, call in self._waiting.items()
-                    if all(map(Call.is_done, call.with_twins()))
-                ]
-                for offset in abandoned_offsets:
+            self._forget_abandoned_jobs()
+
+    def _count_idle_read(self) -> None:
+        """Count a read that has returned no outcome. At certain counts, check whether any pool can run the calls."""
+        self._idle_reads += 1
+        if self._idle_reads % VERSION_CHECK_READS == 1:
+            self._fail_for_other_python()
+        if self._idle_reads in WARN_AT_IDLE_READS and self._waiting and not self._is_patient:
+            self._warn_if_not_taken()
+
+    def _forget_abandoned_jobs(self) -> None:
+        """Stop waiting for other programs' jobs if all futures that have joined them are cancelled."""
+        with self._changed:
+            for offset, call in [*self._waiting.items()]:
+                if all(map(Call.is_done, call.with_twins())):
                     del self._waiting[offset]
 
     def _mark_if_spent(self, call: Call, outcome: JobOutcome, has_saved: bool) -> bool:
@@ -563,6 +590,7 @@ class FutureReader:
         return call.is_spent
 
     def _explain_cancellations(self, outcomes: Sequence[JobOutcome]) -> None:
+        """Add to each cancelled outcome the error of the earlier stage that has caused the cancellation."""
         try:
             if outcomes:
                 self._run(explain_outcomes(outcomes, self._first_errors))
@@ -586,9 +614,12 @@ class FutureReader:
     def _fail_for_other_python(self) -> None:
         """Cancel and fail the calls with bytecode if all pools have another version of Python."""
         find_mismatch = cache(self.find_version_mismatch)
-        self.fail_unstarted(
-            lambda header: find_mismatch() if str((header or {}).get(TASK)).startswith(VERSIONED_CALL) else None
-        )
+
+        def find_error(header: Any) -> Exception | None:
+            has_bytecode = str((header or {}).get(TASK)).startswith(VERSIONED_CALL)
+            return find_mismatch() if has_bytecode else None
+
+        self.fail_unstarted(find_error)
 
     def fail_unstarted(self, error_of: Callable[[Any], Exception | None]) -> None:
         """Cancel and fail the queued calls for whose headers `error_of` returns an exception."""
@@ -600,7 +631,10 @@ class FutureReader:
             if offset is not None and (error := error_of(call.header)) is not None
         }
 
-        infos = self._run(self._ref.tie(fetch_statuses(self.queue, errors))) if errors else ()
+        if not errors:
+            return
+
+        infos = self._run(self._ref.tie(fetch_statuses(self.queue, errors)))
         queued = {info.offset for info in infos if info.status == JobStatus.QUEUED}
         # Fail only the calls that are still queued, and remember why, for the calls that depend on them.
         for offset, call in calls:  # The futures come first, because the reader thread would mark them as cancelled.
@@ -623,8 +657,12 @@ class FutureReader:
             log.warning("%s, and %s/%d %s", count_text, self.queue, offset, reason)
 
     def _fail_all(self, error: Exception, keeps_sent: bool = False) -> None:
+        """Fail all pending calls. With `keeps_sent`, spare those whose offsets are not known yet."""
         with self._changed:
-            retained, self._sent = (self._sent, []) if keeps_sent else ([], self._sent)
+            retained: list[Call] = []
+            if keeps_sent:
+                retained = self._sent
+                self._sent = []  # This hides them from `_collect_calls`.
             calls = self._collect_calls()
             self._arrays.clear()
             self._waiting = {}

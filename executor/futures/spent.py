@@ -34,7 +34,7 @@ class SpentResults:
         self._queue = queue
         self._offsets: list[int] = []
         self._bytes = self._kept_bytes = 0
-        self._abandoned: list[tuple[int, int, bool]] = []
+        self._abandoned: list[tuple[int, int, bool]] = []  # the arguments of `_add` for results whose calls are gone
 
     def has_room(self, outcome: JobOutcome) -> bool:
         """Return whether a temporary executor can keep one more result that only a later call might need."""
@@ -45,7 +45,8 @@ class SpentResults:
     def keep_for(self, call: object, outcome: JobOutcome, has_saved: bool) -> None:
         """Keep a result as long as its call exists, because the call's future may be an argument of a later call."""
         if outcome.status == _DONE:
-            self._kept_bytes += (size := inline_size(outcome.data or b""))
+            size = inline_size(outcome.data or b"")
+            self._kept_bytes += size
             weakref.finalize(call, self._abandoned.append, (outcome.offset, size, has_saved)).atexit = False
 
     def add_abandoned(self) -> None:
@@ -65,13 +66,20 @@ class SpentResults:
         `has_saved` is true if the result's job has also saved values, which take space too.
         """
         self._offsets.append(offset)
-        self._bytes += size + has_saved * SAVED_BYTES
-        if self._bytes >= (PRIVATE_BYTES if self.takes_all else SHARED_BYTES):
-            offsets = sorted(self._offsets)
-            self._offsets = []
-            self._bytes = 0
-            # Each request deletes one span of consecutive offsets.
-            for start in range(0, len(offsets), CANCEL_MAX):
-                for first, count in spans_of(offsets[start : start + CANCEL_MAX]):
-                    args = {"queue": self._queue.name, "offset": first, "count": count, **self._queue.args}
-                    self._connection.tell(Request("job_forget", args))
+        self._bytes += size
+        if has_saved:
+            self._bytes += SAVED_BYTES
+
+        limit = PRIVATE_BYTES if self.takes_all else SHARED_BYTES
+        if self._bytes >= limit:
+            self._delete_spent()
+
+    def _delete_spent(self) -> None:
+        """Ask the broker to delete the spent results, with one request for each span of consecutive offsets."""
+        offsets = sorted(self._offsets)
+        self._offsets = []
+        self._bytes = 0
+        for start in range(0, len(offsets), CANCEL_MAX):
+            for first, count in spans_of(offsets[start : start + CANCEL_MAX]):
+                args = {"queue": self._queue.name, "offset": first, "count": count, **self._queue.args}
+                self._connection.tell(Request("job_forget", args))

@@ -1,4 +1,7 @@
-"""Starts the private broker and the pools of `Executor.local` or `Executor.cluster` in a child process."""
+"""Starts the private broker and the pools of `Executor.local` or `Executor.cluster` in a child process.
+
+The *witness* is an idle process that Ctrl-C kills. Its death reveals a Ctrl-C that the program has caught.
+"""
 
 import atexit
 import json
@@ -68,7 +71,6 @@ class LocalBroker:
         self.jobs_per_process = jobs_per_process
         self._pid = os.getpid()
         self._is_closing = self._is_watched = False
-        # an idle process that Ctrl-C kills, which reveals a Ctrl-C that the program has caught
         self._witness: subprocess.Popen[bytes] | None = None
         self._next_poll_s = 0.0  # when `forget_ctrl_c` next checks the witness
 
@@ -82,35 +84,7 @@ class LocalBroker:
             "cluster": None if is_in_a_call() else cluster,
         }  # fmt: skip
 
-        # Start the child process. If it fails before it has replied, close everything again.
-        with ExitStack() as stack:
-            self._pipe = pipe = stack.enter_context(open(reply_reader, "rb"))
-            # The settings are not an argument, because all users can read those, and `setup` may hold a secret.
-            settings_file = stack.enter_context(TemporaryFile("w+"))
-            json.dump(settings, settings_file)
-            settings_file.seek(0)
-            try:
-                self._process = subprocess.Popen(
-                    [*python_command(), "-P", "-m", PROGRAM],
-                    stdin=settings_file,
-                    pass_fds=[reply_writer, *locks],
-                    start_new_session=True,  # Ctrl-C reaches only this program, which then cancels its calls
-                )
-            finally:
-                for descriptor in (reply_writer, *locks):
-                    os.close(descriptor)
-            atexit.register(self.close)
-            # Do other work while the child starts, and then wait for its reply, which is one line of JSON.
-            try:
-                self._witness = _start_witness()
-                meanwhile()
-                reply = json.loads(pipe.readline() or b"{}")
-                _check_start(reply, study)
-            except BaseException:
-                self.close()
-                raise
-            settings_file.close()
-            stack.pop_all()  # The pipe stays open, because `watch` reads events from it.
+        reply = self._start_child(settings, reply_reader, [reply_writer, *locks], meanwhile)
 
         self.endpoint: str = reply["endpoint"]
         self.ranks: int = reply["ranks"]
@@ -122,6 +96,44 @@ class LocalBroker:
         self.setup = ""  # the digest of the commands that prepare the nodes
         if cluster is not None and settings["cluster"] is not None:
             self._use_nodes(cluster, reply["nodes"])
+
+    def _start_child(
+        self, settings: Mapping[str, Any], reply_reader: int, inherited: Sequence[int], meanwhile: Callable[[], object]
+    ) -> Any:
+        """Start the child process, and return the reply that it writes to the pipe `reply_reader`.
+
+        The descriptors in `inherited` are handed over to the child. If it fails to start, everything is closed again.
+        """
+        with ExitStack() as stack:
+            self._pipe = stack.enter_context(open(reply_reader, "rb"))
+            # The settings are not an argument, because all users can read those, and `setup` may hold a secret.
+            settings_file = stack.enter_context(TemporaryFile("w+"))
+            json.dump(settings, settings_file)
+            settings_file.seek(0)
+            try:
+                self._process = subprocess.Popen(
+                    [*python_command(), "-P", "-m", PROGRAM],
+                    stdin=settings_file,
+                    pass_fds=inherited,
+                    start_new_session=True,  # Ctrl-C reaches only this program, which then cancels its calls
+                )
+            finally:
+                for descriptor in inherited:
+                    os.close(descriptor)
+            atexit.register(self.close)
+
+            # Do other work while the child starts, and then wait for its reply, which is one line of JSON.
+            try:
+                self._witness = _start_witness()
+                meanwhile()
+                reply = json.loads(self._pipe.readline() or b"{}")
+                _check_start(reply, self.study)
+            except BaseException:
+                self.close()
+                raise
+            settings_file.close()
+            stack.pop_all()  # The pipe stays open, because `watch` reads events from it.
+        return reply
 
     def _use_nodes(self, cluster: Mapping[str, Any], node_fields: Sequence[Any] | None) -> None:
         """Record the cluster nodes that the child process has found, and warn about settings that may surprise.
@@ -145,8 +157,10 @@ class LocalBroker:
             self.setup = digest_of_setup(cluster["setup"])
             warn_of_early_reads(cluster["setup"])
 
-    def _update_nodes(self, nodes: Sequence[Any]) -> Nodes:
-        self.nodes = Nodes(Room(*nodes[0]), *nodes[1:])
+    def _update_nodes(self, node_fields: Sequence[Any]) -> Nodes:
+        """Set `nodes` and `ranks` from the fields of `Nodes` that the child has sent as JSON, and return `nodes`."""
+        room_fields, *other_fields = node_fields
+        self.nodes = Nodes(Room(*room_fields), *other_fields)
         self.ranks = self.nodes.most * (self.nodes.room.ranks or 1)
         return self.nodes
 
@@ -186,19 +200,19 @@ class LocalBroker:
         The number lets a call span nodes, and counts for reuse. Other specs are returned unchanged. Raises
         InvalidArgument if the size of the nodes is unknown.
         """
-        # An MPI task without a number of ranks has `ranks="all"`. Batch tasks, which have the header AS_TASK, keep
-        # that.
+        # An MPI task without a number of ranks has `ranks="all"`. Batch tasks, with the header AS_TASK, keep that.
         if not spec.uses_mpi or spec.options.get("ranks") or spec.headers.get(AS_TASK):
             return spec
 
-        # Without a cluster, this machine counts as a batch job (`is_in_job` is True) with one node.
-        nodes = self._initial_nodes or Nodes(Room(*self._room), 1, True)
+        # Without a cluster, this machine counts as a batch job with one node.
+        nodes = self._initial_nodes or Nodes(Room(*self._room), most=1, is_in_job=True)
         if not (ranks_per_node := nodes.room.ranks):
             hint = "give Executor.cluster cpus and nodes, or write executor.options(ranks=8)"
             raise InvalidArgument(f'{spec} has ranks="all", but the size of the nodes is not known in advance', hint)
 
         # A share is one worker's part of a node. An MPI rank that needs more cores, GPUs or memory takes several.
-        shares_per_rank = ranks_for(needs_in(spec.header())[0], ranks_per_node, nodes.room)
+        needs, _ = needs_in(spec.header())
+        shares_per_rank = ranks_for(needs, ranks_per_node, nodes.room)
         # `nodes.ranks` is the total of the workers on all nodes, or 0 if unknown. `nodes.most` is the number of nodes.
         if nodes.ranks and shares_per_rank == 1:
             total_ranks = nodes.ranks
@@ -217,10 +231,12 @@ class LocalBroker:
 
         def follow() -> None:
             # Only for a cluster does the child process send events, one JSON object per line, until it exits.
-            for line in () if self.nodes is None else self._pipe:
-                if (error_of := self._handle_event(json.loads(line))) is not None:
-                    with suppress(PenstockError):  # The program may end as soon as it has seen the error.
-                        on_refusal(error_of)
+            if self.nodes is not None:
+                for line in self._pipe:
+                    if (error_of := self._handle_event(json.loads(line))) is not None:
+                        with suppress(PenstockError):  # The program may end as soon as it has seen the error.
+                            on_refusal(error_of)
+
             self._process.wait()
             self._pipe.close()
             if not self._is_closing:
@@ -244,7 +260,12 @@ class LocalBroker:
         if "error" not in event:
             return lambda header: nodes.find_misfit(*needs_in(header))
         error = PenstockError(event["error"], event["hint"])
-        return lambda header: error if nodes.count_nodes_for(needs_in(header)[0]) >= event["width"] else None
+
+        def refuse_if_wide(header: Any) -> PenstockError | None:
+            needs, _ = needs_in(header)
+            return error if nodes.count_nodes_for(needs) >= event["width"] else None
+
+        return refuse_if_wide
 
     def write_stamps(self, stamps: Iterable[object]) -> str:
         """Write the stamps of a study's declared files where its workers can read them, and return the path."""
@@ -269,8 +290,10 @@ class LocalBroker:
 
     def has_seen_ctrl_c(self) -> bool:
         """Return whether the user has pressed Ctrl-C since the last submission or the last call of this method."""
-        is_raised = signal.getsignal(signal.SIGINT) is signal.default_int_handler
-        return isinstance(sys.exception(), KeyboardInterrupt) or (is_raised and self._renew_witness() == -signal.SIGINT)
+        if isinstance(sys.exception(), KeyboardInterrupt):
+            return True
+        has_default_handler = signal.getsignal(signal.SIGINT) is signal.default_int_handler
+        return has_default_handler and self._renew_witness() == -signal.SIGINT
 
     def forget_ctrl_c(self) -> None:
         """Forget an earlier Ctrl-C if the main thread is submitting a call, because the program has then continued."""
@@ -281,6 +304,7 @@ class LocalBroker:
                 self._renew_witness()
 
     def _renew_witness(self) -> int:
+        """Replace the witness with a new process, and return the exit status of the old one."""
         status = self._end_witness()
         if os.getpid() == self._pid and not self._is_closing:
             self._witness = _start_witness()

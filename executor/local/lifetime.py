@@ -106,7 +106,8 @@ def announce_wait(broker: LocalBroker) -> None:
 
 
 def _announce_waits() -> None:
-    if not isinstance(getattr(sys, "last_exc", None), KeyboardInterrupt):  # An uncaught one cancels the calls.
+    """Announce at exit that the program waits for calls, unless an uncaught Ctrl-C is about to cancel them."""
+    if not isinstance(getattr(sys, "last_exc", None), KeyboardInterrupt):
         for broker in [*_readers]:
             announce_wait(broker)
 
@@ -133,6 +134,7 @@ def _fail_unstarted_calls(parts: Parts, error_of: Callable[[Any], PenstockError 
 
 
 def _close(parts: Parts) -> None:
+    """Wait for the calls of an executor, and close its client and its broker."""
     for reader in parts.readers.values():
         reader.join()
         reader.loader.detach()

@@ -58,7 +58,9 @@ def _get_items(value: Any) -> Mapping[Any, Any] | None:
         return value
     if isinstance(value, tuple):
         names = getattr(value, "_fields", ())
-        return dict(zip(names, value, strict=True)) if len(names) == len(value) else dict(enumerate(value))
+        if len(names) == len(value):
+            return dict(zip(names, value, strict=True))
+        return dict(enumerate(value))
     if hasattr(kind, "__dataclass_fields__"):
         return {name: getattr(value, name, None) for name in kind.__dataclass_fields__}
     if kind is SimpleNamespace or hasattr(kind, "__pydantic_fields__"):
@@ -129,5 +131,6 @@ def list_parameters(described: Mapping[str, Any], list_parameters_of_parent: Cal
 
 
 def _list_parts(name: str, items: Cells | None = None, deeper_cells: Cells | None = None) -> Cells:
+    """Return the cells of the argument `name`. The keys of `deeper_cells` are paths in it, such as ".a.b"."""
     parts = {f"{name}.{key}": item for key, item in (items or {}).items()}
     return parts | {name + path: cell for path, cell in (deeper_cells or {}).items()}

@@ -31,7 +31,8 @@ class ChangedFiles:
     def check_sources(self, files: Iterable[Sequence[Any]]) -> None:
         """Check the `files` of a `Context`."""
         for path, size, modified_ns, digest in files:
-            self._check_once(inputs.READ, os.fsdecode(path), ((size, modified_ns, 0, 0), digest))
+            stamp = size, modified_ns, 0, 0  # A context has no change time and no inode.
+            self._check_once(inputs.READ, os.fsdecode(path), (stamp, digest))
 
     def make_warning(self) -> str | None:
         if not self._paths:
@@ -58,6 +59,7 @@ class ChangedFiles:
                 self._check_once(kind, path, state)
 
     def _check(self, kind: int, recorded_name: str, state: State) -> None:
+        """Collect the path of one input if it no longer has its recorded `state`. `kind` says how it was used."""
         recorded_path, separator, pattern = recorded_name.partition("\0")  # A listing has a pattern behind its path.
         path = self._locate(recorded_path)
         if path is not None and not self._is_unchanged(kind, path + separator + pattern, state):

@@ -61,7 +61,9 @@ def results(
 def _read_study(directory: str | os.PathLike[str], function: Any, has_earlier_results: bool) -> Any:
     from .study import Selection, read_study  # It imports the broker, which a schedule does not need.
 
-    name = function if function is None or isinstance(function, str) else getattr(function, "__name__", None)
+    name = function
+    if function is not None and not isinstance(function, str):
+        name = getattr(function, "__name__", None)
     if function is not None and not name:
         raise InvalidArgument(f"function is {shown(function)}", 'give its name, as in function="simulate"')
     return read_study(directory, Selection(name, has_earlier_results), _make_frame)

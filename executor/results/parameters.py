@@ -29,8 +29,7 @@ class RecordedParameters:
     ) -> None:
         """Index the calls that are parents of other calls, and collect the revealed baselines of each function."""
         self._list_unrecorded = list_unrecorded
-        # A parent is a call whose future is an argument of another call. `call.parents` has (first offset, count)
-        # spans.
+        # A parent is a call whose future is an argument. `call.parents` has pairs of a first offset and a count.
         parent_offsets = {first for call in calls for first, _ in call.parents}
         self._parents = {call.offset: call for call in calls if call.offset in parent_offsets}
         self._baselines: dict[str, Cells] = defaultdict(dict)  # Only the columns with a revealed baseline are shown.
@@ -64,9 +63,15 @@ class RecordedParameters:
         return cells
 
     def _list_cells_of_parent(self, column: str, offset: int, generation: int) -> Cells:
-        cells: Cells = {}
-        if generation <= ANCESTORS_MAX and offset in self._parents:
+        """Return the cells for a future in `column`: the parameters of its call, or else the id of its job."""
+        cells: Cells
+        if generation > ANCESTORS_MAX:
+            cells = {}
+        elif offset in self._parents:
             cells = self.list_cells(self._parents[offset], generation)
-        elif generation <= ANCESTORS_MAX:
+        else:
             cells = self._list_unrecorded(offset)
-        return {f"{column}.{name}": cell for name, cell in cells.items()} or {column: f"<{FUNCTIONS_QUEUE}/{offset}>"}
+
+        if not cells:
+            return {column: f"<{FUNCTIONS_QUEUE}/{offset}>"}
+        return {f"{column}.{name}": cell for name, cell in cells.items()}

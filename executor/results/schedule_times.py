@@ -22,14 +22,14 @@ def make_timing(schedule: ScheduleInfo, row_times_ms: Collection[int]) -> Timing
     """
     every_ms = schedule.every_ms
     if every_ms is None:
-        return Timing(schedule.cron, schedule.tz, 0, 0)
+        return Timing(schedule.cron, schedule.tz, every_ms=0, first_ms=0)
     if schedule.next_ms is not None:
-        return Timing(None, schedule.tz, every_ms, schedule.next_ms % every_ms)
+        return Timing(None, schedule.tz, every_ms, first_ms=schedule.next_ms % every_ms)
 
     # A paused schedule reports no next due time, so the majority of its rows decides.
     # A row's phase is its position within the interval. The most common phase becomes the first due time.
     phases = Counter(row_ms % every_ms for row_ms in row_times_ms)
-    return Timing(None, schedule.tz, every_ms, max(phases, key=phases.__getitem__, default=0))
+    return Timing(None, schedule.tz, every_ms, first_ms=max(phases, key=phases.__getitem__, default=0))
 
 
 def match_rows(schedule: ScheduleInfo, row_times_ms: Collection[int]) -> dict[int, int]:
@@ -42,8 +42,7 @@ def match_rows(schedule: ScheduleInfo, row_times_ms: Collection[int]) -> dict[in
         return {row_ms: row_ms for row_ms in row_times_ms}
 
     timing = make_timing(schedule, row_times_ms)
-    # The due times from `end_ms` on are in the future. A paused schedule has no next time, so its last row is the
-    # limit.
+    # The due times from `end_ms` on are in the future. For a paused schedule, the last row is the limit.
     end_ms = schedule.next_ms or max(row_times_ms, default=0) + 1
     matches: dict[int, int] = {}
     for row_ms in row_times_ms:

@@ -146,7 +146,7 @@ class ResultUnpickler:
 
     def find_stand_in(self, module: str, name: str) -> Any:
         """Return what takes the place of a global in a pickle, or None if the global has to be imported."""
-        if (module, name) == _CLASS_OF:
+        if (module, name) == _CLASS_OF:  # The pickle calls this function with a key that ends with the class's name.
             return lambda key: self._make_stand_in(key.split(" ", 2)[-1])
         if module in self._own_modules or module in self._missing_modules:
             return self._make_stand_in(f"{module}:{name}")
@@ -156,6 +156,7 @@ class ResultUnpickler:
         self._missing_modules.add(module)
 
     def _make_stand_in(self, qualified_name: str) -> type:
+        """Return the stand-in class for "module:name", creating it on first use, and count it as unresolved."""
         if qualified_name not in self._stand_ins:
             attributes = {"names": self._names_by_class.get(qualified_name, ()), "owner": self}
             self._stand_ins[qualified_name] = _StandInClass(qualified_name.rpartition(":")[2], (_StandIn,), attributes)
@@ -213,7 +214,9 @@ def _replace_stand_ins(value: Any, copies: dict[int, tuple[Any, Any]]) -> Any:
     if isinstance(contents, tuple) and hasattr(contents, "_make"):  # a named tuple
         return contents._make(_replace_stand_ins(item, copies) for item in contents)
     # Any other object stays as it is. The contents of a stand-in may be another stand-in.
-    return contents if contents is value else _replace_stand_ins(contents, copies)
+    if contents is value:
+        return value
+    return _replace_stand_ins(contents, copies)
 
 
 def _replace_in_key(key: Any, copies: dict[int, tuple[Any, Any]]) -> Any:

@@ -60,7 +60,8 @@ def read_study[T](directory: str | os.PathLike[str], selection: Selection, use_t
     def read(retry_for: float) -> T:
         with serve_study_read_only(study) as broker, connect(broker.endpoint, retry_for=retry_for) as client:
             # Only a copy of a study has a `moment`. The broker of a running program has none.
-            return use_table(_choose_table(client, study, broker.moment is None, selection))
+            is_running = broker.moment is None
+            return use_table(_choose_table(client, study, is_running, selection))
 
     # If a program holds the study's lock, try its broker first, with a short timeout.
     if user_of(study) is not None:
@@ -133,7 +134,10 @@ class _TableMaker:
     def _is_selected(self, function: str) -> bool:
         """Return whether the user has asked for a function. Its module and the classes around it may be left out."""
         requested = self._selection.function
-        return requested is None or f".{function.replace(':', '.')}".endswith(f".{requested.replace(':', '.')}")
+        if requested is None:
+            return True
+        dotted_name = "." + function.replace(":", ".")
+        return dotted_name.endswith("." + requested.replace(":", "."))
 
     # -- a study with a record ---------------------------------------------------------------------------------------
 
@@ -210,7 +214,9 @@ class _TableMaker:
         """Return the first cells for the rows of each function. A table of one function needs no such column."""
         names = _shorten_names(functions)
         has_column = len(names) > 1 or self._selection.has_earlier_results
-        return {function: {"function": name} if has_column else {} for function, name in names.items()}
+        if not has_column:
+            return {function: {} for function in names}
+        return {function: {"function": name} for function, name in names.items()}
 
     def _number_variants(self, calls: list[RecordedCall]) -> dict[tuple[str, str], Cells]:
         """Return the remarks for each function and variant, and add a warning if a function has changed during the run.

@@ -96,8 +96,7 @@ class StudyJobs:
         """Return what a table needs of a job: its function, its arguments, and whether its result is pickled."""
         task = fields.get("task") or ""
         if task == COMMAND:
-            # A command has all its arguments, no pickled result, and no version of the code.
-            return _Job(COMMANDS_QUEUE, list_arguments(fields), True, False, None)
+            return _Job(COMMANDS_QUEUE, list_arguments(fields), has_all_arguments=True, is_pickled=False, code=None)
 
         function = ""
         arguments: Cells = {}
@@ -110,8 +109,10 @@ class StudyJobs:
             arguments = {self._names.setdefault(name, name): value for name, value in arguments.items()}
 
         body = value_of(fields.get("body"))
-        # If the body is not available as a dictionary, the task's name shows whether the call was pickled.
-        is_pickled = body.get("pickled_results") if isinstance(body, dict) else task.startswith((CALL, PICKLED))
+        if isinstance(body, dict):
+            is_pickled = body.get("pickled_results")
+        else:  # Without the body, the task's name shows whether the call was pickled.
+            is_pickled = task.startswith((CALL, PICKLED))
         return _Job(function, arguments, has_all_arguments, bool(is_pickled), fields.get("code"))
 
     def _make_state(self, status: str, reason: str | None) -> JobFields:

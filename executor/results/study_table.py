@@ -50,13 +50,14 @@ class StudyTable(ResultTable):
         return self._loaders[key]
 
     def _load_pickle(self, unpickler: ResultUnpickler, is_current: bool, outcome: JobOutcome) -> Any:
+        """Load a pickled result. If it belongs to the run that is shown (`is_current`), check its inputs too."""
         assert outcome.data is not None
         if is_current:
             self._check_inputs(record_of(outcome.data))
 
         if not is_stub(outcome.data):
             return unpickler.load(io.BytesIO(outcome.value))
-        with open_pickle(self._run_steps, None, self._queue, outcome.offset, outcome.data, True) as file:
+        with open_pickle(self._run_steps, None, self._queue, outcome.offset, outcome.data, is_old=True) as file:
             return unpickler.load(file)
 
     def _load_unpickled(self, is_current: bool, outcome: JobOutcome) -> Any:

@@ -87,6 +87,7 @@ class ResultTable:
         return columns or self.empty_columns, rows
 
     def _iterate_outcomes(self) -> Iterator[JobOutcome]:
+        """Yield the outcome for each point whose job is done, in the order of the points."""
         offsets = [point.offset for point in self._points if point.job.get("status") == JobStatus.DONE]
         distinct_offsets = sorted({*offsets})
         reading = ArrayReading(self._queue, spans_of(distinct_offsets), Deadline(None))
@@ -100,7 +101,8 @@ class ResultTable:
         if outcome.status != JobStatus.DONE or outcome.data is None:
             return outcome.status, {}, outcome.reason
         try:
-            value = (point.load or self._load_plain)(outcome)
+            load = point.load or self._load_plain
+            value = load(outcome)
             cells = {} if value is None else split_value("result", value)
         except NoQuorum, SessionExpired, Timeout:  # These errors concern the broker, and not this result.
             raise

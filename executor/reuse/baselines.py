@@ -53,10 +53,13 @@ class Baselines:
         # Reveal, once, the baseline of each column that varies or that some call passes as an argument.
         newly_revealed = {column for column in (varying | self._passed) - self._revealed if column in self._values}
         self._revealed |= newly_revealed
-        return concealed or None, {column: self._values[column] for column in newly_revealed} or None
+        revealed = {column: self._values[column] for column in newly_revealed}
+        return concealed or None, revealed or None
 
     def _conceal_cell(self, column: str, cell: Any) -> Any:
-        return AT_BASELINE if _is_same(self._values.setdefault(column, cell), cell) else cell
+        """Return the placeholder if a cell has its column's baseline. The first cell of a column sets that baseline."""
+        baseline = self._values.setdefault(column, cell)
+        return AT_BASELINE if _is_same(baseline, cell) else cell
 
 
 def _is_same(first: Any, second: Any) -> bool:

@@ -76,7 +76,8 @@ def _list_defaults(function: FunctionType) -> dict[str, Any]:
     """Return a function's own defaults. Those inside a decorator are left out, since it may pass other values."""
     names = function.__code__.co_varnames[: function.__code__.co_argcount]
     defaults = function.__defaults__ or ()
-    return dict(zip(names[len(names) - len(defaults) :], defaults, strict=False)) | (function.__kwdefaults__ or {})
+    names_with_defaults = names[len(names) - len(defaults) :]
+    return dict(zip(names_with_defaults, defaults, strict=False)) | (function.__kwdefaults__ or {})
 
 
 def _iterate_cells(column: str, value: Any, level: int, is_implied: bool = False) -> Iterator[tuple[str, Any, bool]]:
@@ -85,22 +86,25 @@ def _iterate_cells(column: str, value: Any, level: int, is_implied: bool = False
     if kind is ParentValue:  # This stands for a future that is an argument. Its id has the form "queue/offset".
         queue, _, offset = value.id.partition("/")
         is_one_call = queue == FUNCTIONS_QUEUE and offset.isdecimal()
-        yield column, [int(offset)] if is_one_call else f"<{value.id}>", is_implied
+        cell = [int(offset)] if is_one_call else f"<{value.id}>"
+        yield column, cell, is_implied
         return
 
-    # A value with named items gets a cell for each item. Any other value gets one cell.
-    items = _list_named_items(value) if level < LEVELS_MAX else {}
-    if not items:
+    if level >= LEVELS_MAX:
         yield column, _make_cell(value), is_implied
-    # A nested dictionary may hold data or passwords.
-    are_items_implied = is_implied or (kind is dict and level > 0)
-    for name, item in items.items():
-        yield from _iterate_cells(f"{column}.{name}", item, level + 1, are_items_implied)
+        return
 
-    # The attributes of an object and the items of a plain tuple become implied cells in addition.
-    if not items and level < LEVELS_MAX:
-        for name, part in _list_other_parts(value).items():
-            yield from _iterate_cells(f"{column}.{name}", part, level + 1, is_implied=True)
+    # A value with named items gets a cell for each item.
+    if items := _list_named_items(value):
+        are_items_implied = is_implied or (kind is dict and level > 0)  # A nested dictionary may hold passwords.
+        for name, item in items.items():
+            yield from _iterate_cells(f"{column}.{name}", item, level + 1, are_items_implied)
+        return
+
+    # Any other value gets one cell. Its attributes, or the items of a plain tuple, become implied cells in addition.
+    yield column, _make_cell(value), is_implied
+    for name, part in _list_other_parts(value).items():
+        yield from _iterate_cells(f"{column}.{name}", part, level + 1, is_implied=True)
 
 
 def _make_cell(value: Any) -> Any:

@@ -138,7 +138,8 @@ class RunRecord:
 
         # Read the key, the run and the function of each row. The rows are in order, so the last is from the latest run.
         headers = [(row.key, Run(*row.value["run"]), row.value["function"]) for row in scan_record(connection, queue)]
-        latest_run = headers[-1][1] if headers else None
+        runs = [run for _, run, _ in headers]
+        latest_run = runs[-1] if runs else None
         self._run = _choose_run(study, latest_run)
         self._baselines: dict[str, Baselines] = defaultdict(Baselines)  # by function
         if self._run.is_script:
@@ -252,8 +253,11 @@ def _choose_run(study: Path, latest: Run | None) -> Run:
     is_script = script() is not None and not hasattr(builtins, "get_ipython")
     if is_script and latest is not None and (latest.user, latest.started_s) == (user, IMPORTED_S):
         return latest
+
     number = 1 if latest is None else latest.number + 1
-    return Run(number, user, IMPORTED_S if is_script else time.time(), is_script, os.fsencode(study.resolve()))
+    # All executors of a script share its start time, by which the test above recognizes their run.
+    started_s = IMPORTED_S if is_script else time.time()
+    return Run(number, user, started_s, is_script, os.fsencode(study.resolve()))
 
 
 def _pack_calls(calls: Sequence[RecordedCall]) -> Iterator[dict[str, Any]]:
@@ -290,7 +294,7 @@ def unpack_calls(row: Mapping[str, Any]) -> list[RecordedCall]:
 
 def scan_record(connection: Connection, queue: str) -> Iterator[Row]:
     """Yield the rows of a queue's record in the order in which they were written."""
-    scan = Scan(connection, queue + TABLE_SUFFIX, PREFIX, "", False, None)
+    scan = Scan(connection, queue + TABLE_SUFFIX, PREFIX, after="", reverse=False, limit=None)
     with suppress(NotFound):  # The table is created with its first row.
         while not scan.is_over:
             yield from connection.run(scan.read_page())

@@ -32,8 +32,7 @@ class Samples:
         series = self._series.get(id)
         # Start a new series, unless the current one has unread results (`count`) or belongs to the same `map`.
         if series is None or not (series.count or series.group is group):
-            # The last argument says whether this program has made such a call before.
-            series = self._series[id] = Unread(group, get_ident(), hash(id) in self._seen)
+            series = self._series[id] = Unread(group, get_ident(), is_repeated=hash(id) in self._seen)
             self._seen.add(hash(id))
 
         series.group = group

@@ -123,7 +123,8 @@ class RunDescriber:
         `call` has the positional and the keyword arguments, and `code` has the digests of the classes and functions in
         them. `inputs` has the jobs whose futures are arguments.
         """
-        arguments = name_arguments(function, *call, count_supplied(spec))
+        args, kwargs = call
+        arguments = name_arguments(function, args, kwargs, count_supplied(spec))
         if ranks := spec.options.get("ranks"):  # A study of scaling repeats a call with other ranks.
             arguments = {"ranks": ranks, **arguments}
 
@@ -132,9 +133,11 @@ class RunDescriber:
         implied = _omit_passed(described, arguments)
         columns = {}
         for name, value in arguments.items():
-            # An argument of a partial was split earlier, unless the call overrides it with a keyword (`call[1]`).
-            is_bound = name in described.bound and name not in call[1]
-            argument_cells, argument_implied = described.bound[name] if is_bound else list_cells({name: value})
+            # An argument of a partial was split earlier, unless the call overrides it with a keyword.
+            if name in described.bound and name not in kwargs:
+                argument_cells, argument_implied = described.bound[name]
+            else:
+                argument_cells, argument_implied = list_cells({name: value})
             cells |= argument_cells
             if type(value) not in SCALARS:
                 # `implied` may be shared with other calls, so it is not changed in place.
@@ -143,8 +146,7 @@ class RunDescriber:
 
         parents = () if inputs is None else [span for source in inputs.sources for span in source.spans]
 
-        # Only a notebook needs the digests, to find redefined code. Lambdas and local definitions have "<" in their
-        # names.
+        # Only a notebook needs the digests, to find redefined code. Lambdas and local names contain "<".
         argument_code = None
         if code and not self._record.is_script:
             digests = {get_qualified_name(value): digest.hex()[:12] for value, digest in code.items()}
@@ -154,14 +156,13 @@ class RunDescriber:
     def _find_context(self, function: str, parts: Parts, declared_files: FileStamps) -> int:
         """Return the number of a function's context, and write that context if it is new."""
         # The context is new if a used module, a class that the fingerprint has reached, or a declared file has changed.
-        modules = frozenset(item for item in parts.items() if item[0].startswith(MODULE_PART))
+        modules = frozenset((label, digest) for label, digest in parts.items() if label.startswith(MODULE_PART))
         class_digests = frozenset(digest for classes in _get_reached().values() for _, digest in classes.values())
         cache_key = function, modules, class_digests, hash(frozenset(declared_files.values()))
         if cache_key not in self._contexts:
             used_modules = {function.partition(":")[0], *(part.removeprefix(MODULE_PART) for part, _ in modules)}
-            self._contexts[cache_key] = self._record.add_context(
-                function, self._make_context(used_modules, declared_files)
-            )
+            context = self._make_context(used_modules, declared_files)
+            self._contexts[cache_key] = self._record.add_context(function, context)
         return self._contexts[cache_key]
 
     def _make_context(self, used_modules: set[str], declared_files: FileStamps) -> Context:
@@ -199,6 +200,7 @@ def get_qualified_name(function: Any) -> str:
 
 
 def _get_reached() -> namesakes.Reached:
+    """Return the classes that the current fingerprint has met. Each is paired with its digest."""
     return namesakes.reached.get() or {}
 
 
@@ -212,6 +214,7 @@ def _describe_source(source: Source) -> list[Any]:
 
 
 def _describe_script(main: Source) -> list[Any]:
+    """Describe the script. If it was edited after the program had started, give it a size that no file matches."""
     _, modified_ns, _ = stamp_of(main.path)
     if IMPORTED_S < modified_ns / 1e9 <= time.time():  # Python is running the text from before this edit.
         return [os.fsencode(main.path), -1, 0, b""]
