@@ -7,6 +7,7 @@ import msgpack
 
 from ...common.errors import InvalidArgument
 from ...sources.modules import Source, Sources, version_of
+from .syntax import digest_syntax
 
 BUNDLE_BYTES_MAX: Final = 256 << 20
 
@@ -37,6 +38,7 @@ class Bundle(NamedTuple):
     generation: int = 0  # a number that the program raises to get new worker processes
     disk: tuple[Any, ...] = ()  # the result of `identify_disk` for the working directory, if the bundle has it
     output_files: tuple[str, ...] = ()  # the names of the files that the program has open for writing
+    syntax: tuple[tuple[str, str], ...] = ()  # each module's name and `digest_syntax`, if the bundle lacks the sources
 
     @property
     def version(self) -> str:
@@ -74,4 +76,11 @@ def only_digests(bundle: Bundle) -> Bundle:
     A pool can use the hashes to check its own files, and the code is not disclosed.
     """
     digests = {name: Source("", digest_of(source.text).encode()) for name, source in bundle.modules.items()}
-    return Bundle(digests, output_files=bundle.output_files)
+    return Bundle(
+        digests,
+        directory=bundle.directory,
+        inode=bundle.inode,
+        disk=bundle.disk,
+        output_files=bundle.output_files,
+        syntax=tuple((name, digest_syntax(source.text)) for name, source in sorted(bundle.modules.items())),
+    )

@@ -130,45 +130,6 @@ def _split_values(description: Mapping[str, Any]) -> tuple[dict[Key, _Value], li
     return values, rank_values
 
 
-class Comparison:
-    """Compares a description that has only digests with this process. It neither imports nor unpickles anything."""
-
-    def __init__(self, description: Mapping[str, Any], may_see_libraries: bool) -> None:
-        self.differing: list[str] = []
-        self._pending = dict(description["digests"])
-        self._modules = description["modules"]
-        self._may_see_libraries = may_see_libraries
-        self._module_count = 0
-        if is_on_ranks():
-            for key, _ in description.get("of_ranks", ()):
-                del self._pending[key]
-
-    def advance(self) -> None:
-        """Compare the values whose modules have been imported since the last call.
-
-        The names of the values that differ are added to `differing`.
-        """
-        if not self._pending or self._module_count == len(sys.modules):
-            return
-
-        self._module_count, homes = len(sys.modules), homes_in(self._modules)
-        for key, digest in [*self._pending.items()]:
-            setting = SETTINGS.get(key)  # The key is either the name of a library's setting, or a tuple.
-            if (module := setting.module if setting else key[0]) not in sys.modules:
-                continue
-
-            del self._pending[key]
-            # Digest this process's own value. A library's value is skipped unless `may_see_libraries` is true.
-            if setting is not None:
-                contents = Contents((module,), setting.read(sys.modules[module]), {})
-            elif self._may_see_libraries or is_own_module(module):
-                contents = Contents(key, value_at(key), homes if is_own_module(module) else {})
-            else:
-                continue
-            if contents.result[:3] != digest[:3]:  # The description has only the first three bytes of each digest.
-                self.differing.append(key if setting else ".".join(key))
-
-
 class Receiver:
     """Keeps this process in step with the descriptions of one program's state.
 

@@ -46,14 +46,13 @@ from ..objects.contents import (
     is_importable,
     is_own_module,
 )
+from .comparing import SHORT_DIGEST_BYTES, Demand, make_demand
 from .libraries import CALL, SETTING, VALUE, Change, is_covered, list_changes
 from .ranks import find_rank_keys, find_script_changes, is_of_rank, surroundings_of_ranks
 from .reach import Reach, assignments_in, reach_of, uses_of
 from .seeds import digest_of_generators, may_seed_own_generators, seeds_of_program
 from .settings import NOT_REPEATED, SETTINGS, current_settings
 
-# A shared pool gets only this many bytes of each digest, because a value may be a password.
-SHORT_DIGEST_BYTES: Final = 3
 # A full search is repeated for this many calls after each new function and after each change that only such a search
 # has found. Later it is repeated only after `SEARCH_PAUSE_FACTOR` times its own duration.
 EAGER_SEARCHES = 8
@@ -91,6 +90,7 @@ class StateSender:
         self._description: dict[str, Any] = {}  # the latest description
         self._changes: dict[str, tuple[Change, Contents]] = {}  # by the name of the change
         self._pickles: dict[tuple[object, bytes], Any] = {}  # where each version of a value is stored, or an error
+        self._demands: dict[tuple[Key, bytes, bool], Demand] = {}  # the cache of `_make_demands`
         self._process_objects: dict[Key, tuple[dict[int, object], int]] = {}  # for `_update_version`
         self._unstored: list[Any] = []  # the new pickles, each with the list that will get its location
         self._watched: list[Any] = []  # small containers in the state, which are compared with `_copies`
@@ -319,6 +319,7 @@ class StateSender:
         keys = [key for key in reach.values if is_own_module(key[0]) and key[-1] not in reach.written]
         keys = [key for key in keys if key in assigned or not _varies(key)]
         digests = [[key, reach.values[key].result[:SHORT_DIGEST_BYTES]] for key in keys]
+        demands: list[tuple[Key | str, Demand]] = [*self._make_demands(keys, reach, assigned)]
 
         # Compare the assignments to libraries, and the settings that affect numbers or that the script may have set.
         libraries = _list_libraries(reach)
@@ -330,14 +331,37 @@ class StateSender:
             is_set = change.kind == SETTING and (SETTINGS[change.name].affects_numbers or change.package in configured)
             is_compared = is_set or (change.kind == VALUE and CALLED not in change.key)
             if is_compared and change.counts_for(libraries):
-                digests.append(
-                    [change.key if change.kind == VALUE else change.name, contents.result[:SHORT_DIGEST_BYTES]]
-                )
+                key_or_name = change.key if change.kind == VALUE else change.name
+                digests.append([key_or_name, contents.result[:SHORT_DIGEST_BYTES]])
+                if _is_demanded(change, libraries, configured):
+                    demands.append((key_or_name, Demand()))
 
         # Also list the values that depend on the MPI rank, which a rank does not compare.
         rank_keys = [(key, True) for key in keys if key not in assigned and is_of_rank(key)]
-        description = {"digests": digests, "of_ranks": rank_keys, "modules": reach.modules, "reuses": self.reuses}
-        return description if digests else {}
+        if not digests:
+            return {}
+        return {
+            "digests": digests,
+            "demands": demands,
+            "of_ranks": rank_keys,
+            "modules": reach.modules,
+            "reuses": self.reuses,
+        }
+
+    def _make_demands(self, keys: list[Key], reach: Reach, assigned: set[Key]) -> list[tuple[Key, Demand]]:
+        """Return each of these keys of the user's values with its demand, by which a pool judges a difference."""
+        script_keys = {*assigned, *(key for key, _ in setter_calls())}
+        homes = homes_in(reach.modules)
+
+        # A demand needs a second digest of its value, so keep the demands of unchanged values.
+        old_demands = self._demands
+        self._demands = {}
+        for key in keys:
+            contents = reach.values[key]
+            is_set = _has_part_in(key, script_keys)
+            version = key, contents.result, is_set
+            self._demands[version] = old_demands.get(version) or make_demand(key, contents, homes, is_set)
+        return [(key, demand) for (key, _, _), demand in self._demands.items()]
 
     def _describe_values(self, reach: Reach, assigned: set[Key]) -> dict[str, Any]:
         """Return a description with the pickled values and changes, from which a worker restores the program's state.
@@ -378,7 +402,7 @@ class StateSender:
 
             # A value that its module derives from the process, such as a pid, is sent only if the script assigns to it
             # or to one of its parts.
-            is_assigned = any(assigned_key[: len(key)] == key for assigned_key in assigned)
+            is_assigned = _has_part_in(key, assigned)
             if not is_assigned and key[1] in assignments_in(key[0]).of_process:
                 continue
 
@@ -480,6 +504,24 @@ def _find_assigned_keys() -> set[Key]:
         if is_importable(key[0]) and type(function := value_at(key)) is FunctionType:
             keys.update((function.__globals__["__name__"], name) for name in uses_of(function.__code__).rebound)
     return keys
+
+
+def _has_part_in(key: Key, keys: Iterable[Key]) -> bool:
+    """Return whether one of `keys` is this key, or leads to a part of its value."""
+    return any(other_key[: len(key)] == key for other_key in keys)
+
+
+def _is_demanded(change: Change, libraries: set[str], configured: set[str]) -> bool:
+    """Return whether a shared pool that lacks a change must refuse the calls, instead of warning.
+
+    The calls use `libraries`, and the script has visibly changed the `configured` packages.
+    """
+    if change.kind == VALUE:
+        return change.package in libraries or is_own_module(change.key[0])
+    setting = SETTINGS[change.name]
+    # Without a known default, a difference may come from another version of the library.
+    is_set_by_program = setting.default is not None or change.package in configured
+    return setting.affects_numbers and is_set_by_program
 
 
 def _varies(key: Key) -> bool:

@@ -126,14 +126,14 @@ def make_named_loader(find: Callable[[str], Callable[..., Any]]) -> Callable[...
         function: str, args: Sequence[Any] = (), kwargs: Mapping[str, Any] | None = None, final: bool = False,
         block: bool = False,
     ) -> LoadedCall:  # fmt: skip
-        """Load a call of the function "module:name", and warn if the pool's code or state differs from the program's.
+        """Load a call of the function "module:name". Raises InvalidArgument if the pool's code or state differs.
 
         With `block`, the last item of `args` has the packed arguments of each call. The other items and `kwargs` are
         shared by all calls, as with `functools.partial`.
         """
         module = function.partition(":")[0]
         support = shipped_programs.load_support()
-        support.compare_code(module)
+        support.start_comparing(module)
         # `package` names the package whose version may differ between pools. It is "" for a bundle, which brings its
         # code along.
         package = module.partition(".")[0] if support.bundle is None else ""
@@ -143,6 +143,8 @@ def make_named_loader(find: Callable[[str], Callable[..., Any]]) -> Callable[...
             if package:
                 mark_refusal(error, FUNCTION, [package])  # A pool with another version may have the function.
             raise
+        if (difference := support.find_difference(package)) is not None:
+            raise difference
 
         running = running_call()
         encoder = encoder_of_calls(False)  # Results of calls by name are not pickled.
@@ -150,7 +152,6 @@ def make_named_loader(find: Callable[[str], Callable[..., Any]]) -> Callable[...
         # A result that may be reused must come from the same code as the submitter has.
         if running is not None and REUSE in running.headers:
             support.mark_other_code(callee)
-        support.compare_state()
 
         if not block:
             args, kwargs = _with_parents(args, kwargs, may_unpickle=False)
@@ -195,10 +196,10 @@ def _unpickle(
 ) -> LoadedCall:
     """Build a call from the (function, args, kwargs) that `load` unpickles, with the results of parents filled in.
 
-    Raises FinalError for a failure that a retry cannot fix. Warns if the pool's code or state differs from the
+    Raises FinalError for a failure that a retry cannot fix, and InvalidArgument if the pool's state differs from the
     program's.
     """
-    support.compare_code()
+    support.start_comparing()
     try:
         function, args, kwargs = load()
         args, kwargs = _with_parents(args, kwargs)
@@ -209,7 +210,9 @@ def _unpickle(
             raise FinalError from error  # a retry is pointless: every pool would load the same code
         raise
 
-    support.compare_state()
+    if (difference := support.find_difference()) is not None:
+        raise difference
+
     call = LoadedCall(function, args, kwargs, encoder_of_calls(pickled_results), finals=(final,))
     # The header AS_TASK marks a function that belongs to a task. Its value says whether that is a batch task.
     if (running := running_call()) is not None and AS_TASK in running.headers:

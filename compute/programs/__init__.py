@@ -6,8 +6,11 @@ when the first such job arrives. That job takes these steps:
 1. `bundles.py` switches the process to the program's modules, directory and variables.
 2. `programs.py` gives it the program's state (`program_state.py`), runs the initializer, and unpickles the call.
    `listed_values.py` and `value_cache.py` fetch its large arguments.
-3. `call_watch.py` surrounds the call. It records the inputs (`call_record.py`), and notices lost files
-   (`lost_files.py`) and copied random number generators (`copied_generators.py`).
+3. `differences.py` fails the call if this worker has other globals, or other modules (`own_code.py`), than the program.
+4. `call_watch.py` surrounds the call. It records the inputs (`call_record.py`), and notices wrong files
+   (`relative_paths.py`), lost files (`lost_files.py`) and copied random number generators (`copied_generators.py`).
+
+A worker is replaced before it serves another program if it may hold old data (`unchecked.py`).
 
 Start reading at `support.py`.
 """

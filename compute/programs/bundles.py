@@ -148,23 +148,31 @@ def import_bundled_task(target: Any) -> Task[..., Any]:
     )
 
 
+def shares_directory(bundle: Bundle) -> bool:
+    """Return whether this host sees the very directory in which the program works, and not just one of that name."""
+    try:
+        if os.stat(bundle.directory).st_ino != bundle.inode or not os.access(bundle.directory, os.X_OK):
+            return False
+        # Unless the pool is local, the inode could be equal by chance, so compare the disk too if the bundle names it.
+        return bundle.is_local or not bundle.disk or is_same_disk(bundle.directory, bundle.disk)
+    except OSError:
+        return False
+
+
 def _is_on_this_host(bundle: Bundle) -> bool:
     """Return whether this host has the submitting program's directory, with the bundle's modules and data files."""
-    # `is_shared` means that this host sees the very same directory: it has the same inode, on the same disk.
     try:
-        is_shared = os.stat(bundle.directory).st_ino == bundle.inode and os.access(bundle.directory, os.X_OK)
-        # Unless the pool is local, the inode could be equal by chance, so compare the disk too if the bundle names it.
-        is_shared = is_shared and (bundle.is_local or not bundle.disk or is_same_disk(bundle.directory, bundle.disk))
+        os.stat(bundle.directory)
         has_files = all(
             os.path.getsize(path) == len(data) and Path(path).read_bytes() == data for path, data in bundle.files
         )
-    except OSError:
+    except OSError:  # The directory or a data file is missing.
         return False
 
     # In the same directory, one existing source file is enough. Otherwise all source files must exist, and all data
     # files must have the same contents.
     paths = [source.path for source in (*bundle.modules.values(), bundle.script) if source is not None]
-    if is_shared and (not paths or any(map(os.path.exists, paths))):
+    if shares_directory(bundle) and (not paths or any(map(os.path.exists, paths))):
         return True
     return has_files and all(map(os.path.exists, paths))
 

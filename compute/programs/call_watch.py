@@ -11,6 +11,7 @@ from ...protocol.headers import RECORDED
 from ..tasks.current_job import Running
 from .communicators import warn_of_communicators
 from .copied_generators import Watched, copied_generators
+from .differences import differences
 from .programs import programs
 from .recorded_calls import start_recorded_call
 
@@ -35,7 +36,7 @@ class Call(Protocol):
 
 
 class CallWatch:
-    """Watches one call. Use `begin` before it, `check_files` and `finish` after it, and `close` in any case."""
+    """Watches one call. Use `begin` before it, `find_failure` and `finish` after it, and `close` in any case."""
 
     def __init__(self, running: Running, first: Running, is_of_program: bool, is_pickled: bool) -> None:
         """Start to watch the `running` call, which may still have to be loaded.
@@ -50,6 +51,8 @@ class CallWatch:
         # Loading a pickled call runs the executor's initializer, whose inputs count for all its calls.
         self._recorder: RecordedCall | None = start_recorded_call(first) if is_pickled else None
         self._generators: Watched | None = None  # The random number generators that the call may draw from.
+        self._checks_paths = False  # Whether the call's relative paths are being checked.
+        self._has_compared = False  # Whether this worker was compared with the program after the call.
         # Returns the packages from which the call has drawn random numbers without a seed.
         self._list_unseeded_draws: Callable[[], list[tuple[str, int]]] = list
 
@@ -79,13 +82,25 @@ class CallWatch:
             raise refusal
         if programs.lost_files is not None:
             programs.lost_files.begin(running)
+        if self._is_of_program and differences.other_directory:
+            differences.relative_paths.begin(differences.other_directory)
+            self._checks_paths = True
 
-    def check_files(self, error: BaseException | None) -> BaseException | None:
-        """Return the exception with which the call ends, given the `error` of its function. Losing a file is one."""
+    def find_failure(self, error: BaseException | None) -> BaseException | None:
+        """Return the exception with which the call ends, given the `error` of its function.
+
+        A call also fails if it has opened the wrong file, has imported a module that differs, or has lost a file.
+        """
+        if self._checks_paths:
+            error = _add_fault(error, differences.relative_paths.end())
+        if self._is_of_program:
+            self._has_compared = True
+            if (difference := differences.find_error()) is not None:
+                error = _add_fault(error, difference)
         if programs.output_guard is not None:
-            error = _add_loss(error, programs.output_guard.find_refusal())
+            error = _add_fault(error, programs.output_guard.find_refusal())
         if programs.lost_files is not None:
-            error = _add_loss(error, programs.lost_files.end(self._running))
+            error = _add_fault(error, programs.lost_files.end(self._running))
         return error
 
     def finish(self, call: Call, share: ShareRecord | None) -> bytes:
@@ -110,19 +125,23 @@ class CallWatch:
         self._recorder.store(record)
 
     def close(self) -> None:
-        """Stop recording, and warn if this worker differs from the submitting program."""
+        """Stop watching, and warn of the differences from the submitting program that do not fail a call."""
+        if self._checks_paths:
+            differences.relative_paths.end()
         if self._recorder is not None:
             self._recorder.close()
         if self._is_of_program:
-            programs.compare_state()  # The call may have imported more modules.
-            programs.compare_libraries()
+            if not self._has_compared:  # The call has failed before its start, and a warning may explain that.
+                programs.compare_state()
+            differences.compare_libraries()
 
 
-def _add_loss(error: BaseException | None, loss: Exception | None) -> BaseException | None:
-    """Return the exception of a call that may have lost files. A call that has failed keeps its own exception."""
-    if loss is None:
+def _add_fault(error: BaseException | None, fault: Exception | None) -> BaseException | None:
+    """Return the exception of a call in which a check may have found a `fault`. A failed call keeps its own `error`."""
+    if fault is None or fault is error:
         return error
-    if error is None or (isinstance(error, SystemExit) and error.code in (0, None)):  # An MPI rank may end like this.
-        return loss
-    error.add_note(str(loss))
+    is_clean_exit = isinstance(error, SystemExit) and error.code in (0, None)  # An MPI rank may end like this.
+    if error is None or is_clean_exit:
+        return fault
+    error.add_note(str(fault))
     return error

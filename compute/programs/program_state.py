@@ -1,4 +1,4 @@
-"""Gives a worker process the state of the program that has submitted a call, or warns that its own state differs.
+"""Gives a worker process the state of the program that has submitted a call, or finds out that its own state differs.
 
 The state consists of values such as the globals of modules, `sys.argv` and `os.environ`. A program sends a
 *description* of it, which has either the values themselves or only digests for a comparison.
@@ -11,10 +11,11 @@ import time
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from ...capture.objects.unpickling import Fetch, Namespace
-from ...capture.state.receiving import Comparison, Receiver, is_on_ranks, read_description
+from ...capture.state.comparing import Comparison
+from ...capture.state.receiving import Receiver, is_on_ranks, read_description
 from ...capture.state.seeds import NEVER, Draws, repetition_warning, seed_warning
 from ...common.errors import InvalidArgument, PermissionDenied
 from ...protocol.headers import BUNDLE
@@ -26,8 +27,19 @@ log = logging.getLogger("penstock")
 DESCRIPTIONS_MAX: Final = 100
 SHOWN_MAX: Final = 10
 WATCH_S: Final = 0.02  # Of the calls of one function within this time, only the first has its random numbers watched.
+VALUES_REMEDY: Final = (
+    "pass them as arguments, or write Executor(state=True) if the pool has --allow '*' and its users may see them; "
+    "if a value comes from os.environ, read the variable inside the function"
+)
 
 process_doubts: Final[dict[str, None]] = {}  # These warnings are stored with all results that this process computes.
+
+
+class Verdict(NamedTuple):
+    """Whether all values equal the program's, and the error if a difference fails the call."""
+
+    agrees: bool
+    error: InvalidArgument | None = None
 
 
 class ProgramStates:
@@ -119,36 +131,36 @@ class ProgramStates:
         """Return the context in which the executor's initializer runs."""
         return nullcontext() if self._receiver is None else self._receiver.initializing()
 
-    def check(self, running: Running, header: str, fetch: Fetch, may_see_libraries: bool) -> bool:
-        """Return whether all values equal the program's. If not, warn, and keep the job's result from being reused.
+    def check(self, running: Running, header: str, fetch: Fetch, may_see_libraries: bool) -> Verdict:
+        """Compare this process's values with the program's.
 
-        `header` names the description of the program's state. `fetch` and `may_see_libraries` are needed only if the
-        program has sent digests instead of values.
+        A difference that does not fail the call causes a warning, and keeps the job's result from being reused. The
+        arguments are those of `start_comparison`.
         """
-        # If the program has sent its values, only those that could not be installed differ. Otherwise compare digests.
-        if self._receiver is not None:
-            names = self._receiver.failures
-            for name, reason in [*names.items()]:
+        if self._receiver is not None:  # The program has sent its values, so only those that were not installed differ.
+            for name, reason in [*self._receiver.failures.items()]:
                 self._warn_once(running, f"the workers cannot get {name} ({reason}), so calls do not see what this "
                            "program has done to it: set it in an initializer")  # fmt: skip
+            agrees = not self._receiver.failures
         else:
-            names = dict.fromkeys(self._compare(running, header, fetch, may_see_libraries), "")
-            if names:
-                names_text = ", ".join([*names][:SHOWN_MAX]) + (" and more" if len(names) > SHOWN_MAX else "")
-                self._warn_once(running, f"the pool on {socket.gethostname()} has other values than this program "
-                           f"for {names_text}: pass them as arguments, or write Executor(state=True) if the "
-                           "pool's users may see them")  # fmt: skip
+            comparison = self.start_comparison(running, header, fetch, may_see_libraries)
+            comparison.advance()
+            if comparison.differing:
+                return Verdict(agrees=False, error=InvalidArgument(_describe(comparison.differing), VALUES_REMEDY))
+            if comparison.doubtful:
+                self._warn_once(running, f"{_describe(comparison.doubtful)}: {VALUES_REMEDY}")
+            agrees = not comparison.doubtful
 
-        if names and self._descriptions[header].get("reuses"):
+        if not agrees and self._descriptions[header].get("reuses"):
             self._warn_once(running, "results are not kept for reuse while the workers have other values")
             running.first_job()._saved.forbid_reuse()
-        return not names
+        return Verdict(agrees)
 
-    def _compare(self, running: Running, header: str, fetch: Fetch, may_see_libraries: bool) -> list[str]:
-        """Return the names of the values that differ between this process and the description that `header` names.
+    def start_comparison(self, running: Running, header: str, fetch: Fetch, may_see_libraries: bool) -> Comparison:
+        """Return the comparison with the description that `header` names, which is created only once.
 
-        The comparison is kept, and each call extends it to newly imported modules. If the description cannot be read,
-        nothing is compared.
+        `fetch` downloads the description. If that fails, nothing is compared. The attributes of libraries are compared
+        only if the program `may_see_libraries`.
         """
         if header not in self._comparisons:
             try:
@@ -157,10 +169,8 @@ class ProgramStates:
             except (InvalidArgument, PermissionDenied) as error:
                 self._warn_once(running, f"the pool cannot compare its values with the program's: {error.message}")
                 description = {}
-            # The empty tuples are the defaults for a description that is missing or incomplete.
-            self._comparisons[header] = Comparison({"digests": (), "modules": (), **description}, may_see_libraries)
-        self._comparisons[header].advance()
-        return self._comparisons[header].differing
+            self._comparisons[header] = Comparison(description, may_see_libraries)
+        return self._comparisons[header]
 
     def _load_description(self, header: str, read: Callable[[], Any]) -> dict[str, Any]:
         if header not in self._descriptions:
@@ -175,6 +185,11 @@ class ProgramStates:
         if (mark := (str(running.headers.get(BUNDLE)), text)) not in self._warned:
             self._warned.add(mark)
             running.log([NOTE + text])
+
+
+def _describe(names: list[str]) -> str:
+    names_text = ", ".join(names[:SHOWN_MAX]) + (" and more" if len(names) > SHOWN_MAX else "")
+    return f"the pool on {socket.gethostname()} has other values than this program for {names_text}"
 
 
 def _read_file(path: Path) -> bytearray:

@@ -4,7 +4,6 @@ This is the program's code bundle, its global variables, and its large argument 
 that, so this module imports most of `capture/` on first use.
 """
 
-import socket
 import sys
 from collections.abc import Callable, Sequence
 from functools import cached_property, partial
@@ -15,8 +14,6 @@ from ...common.errors import InvalidArgument, PermissionDenied
 from ...protocol import values
 from ...protocol.bundles import Reference, reference_in
 from ...protocol.headers import BUNDLE, STATE
-from ...protocol.log_lines import NOTE
-from ...sources import modules
 from ...sources.frozen import FrozenModules
 from ..process.read_files import ReadFiles
 from ..tasks.current_job import Running, running_call
@@ -30,12 +27,12 @@ if TYPE_CHECKING:
     from ...capture.objects.unpickling import Fetch, Namespace
     from ...capture.state.output_files import OutputGuard
     from .program_state import ProgramStates
+    from .unchecked import UncheckedUse
 
 CALLS_USER_CODE = True  # `capture/inputs/origins.py` counts what the called code reads as an input.
 
 NAMESPACES_MAX: Final = 16  # A worker process keeps the global variables of this many submitting programs.
 PROGRAMS_MAX: Final = 1_000
-SHOWN_MAX: Final = 5
 
 
 class Entered(NamedTuple):
@@ -64,20 +61,15 @@ class Programs:
         self.output_guard: OutputGuard | None = None  # This is set if a program has files open for writing.
         self.initializer: Any = None  # the latest initializer that has run in this process
         self._state = ""  # the header of the latest state that this process has taken
-        self._failures: dict[str, str] | None = None  # the values that it could not take, if it gets values
+        self.failures: dict[str, str] | None = None  # the values that it could not take, or None if it gets no values
         self.latest = ""  # the namespace of the latest call
         self._namespaces: dict[str, Namespace] = {}  # the most recently used namespace is last
-        # The bundle headers for which the submitter's code has already been compared with the pool's.
-        self._compared_headers: set[str] = set()
         # For each bundle whose executor initializer has run, the exception that it raised, or None.
         self._initializer_errors: dict[str, BaseException | None] = {}
-        # The submitter's library versions that have not yet been compared with the pool's.
-        self._libraries: dict[str, str] = {}
-        # len(sys.modules) when library versions were last compared. They are compared again after new imports.
-        self._module_count = 0
         self._served_programs: set[str] = set()
-        # The files that jobs have read. This stays None if the bundle belongs to a single program.
+        # What jobs have used. Both stay None unless this process has entered a bundle that programs may share.
         self._read_files: ReadFiles | None = None
+        self._unchecked_use: UncheckedUse | None = None
 
     def enter(
         self,
@@ -95,7 +87,7 @@ class Programs:
         cannot be read, this process stays as it is, and the next job tries its own copy.
         """
         try:
-            bundle = _bundle_of(running, reference)
+            bundle = fetch_bundle_of(running, reference)
         except PermissionDenied as error:
             raise InvalidArgument(
                 f"the pool cannot read the bundle of this job: {error}",
@@ -106,6 +98,10 @@ class Programs:
             self.lost_files = LostFiles(unpacked, is_shared=is_shared)
             return self.lost_files.tree
 
+        if not bundle.only_for:
+            from .unchecked import UncheckedUse  # Once entered, the bundle could hide standard modules that this needs.
+
+            self._unchecked_use = UncheckedUse()
         tree = enter(bundle, cache, pool_finder, claim_tree)
         self.protect_output_files(bundle)
         self._read_files = None if bundle.only_for else ReadFiles([running.origin.pool_directory])
@@ -115,13 +111,15 @@ class Programs:
     def is_stale_for(self, reference: Reference) -> bool:
         """Return whether this process must be replaced before it runs the job that `reference` belongs to.
 
-        That is so if the job comes from a program that this process has not served, and a file that earlier jobs have
-        read has changed since.
+        That is so if the job comes from a program that this process has not served, and the modules may hold old data:
+        a file that earlier jobs have read has changed, or these jobs have used something that cannot be checked.
         """
         if reference.program in self._served_programs:
             return False
         self._served_programs.add(reference.program)
-        return self._read_files is not None and self._read_files.have_changed()
+        if self._read_files is None or self._unchecked_use is None:
+            return False
+        return self._read_files.have_changed() or self._unchecked_use.has_happened()
 
     def protect_output_files(self, bundle: Bundle) -> None:
         """Keep imports from emptying the files that the bundle's program has open for writing."""
@@ -131,70 +129,40 @@ class Programs:
             self.output_guard = self.output_guard or OutputGuard()
             self.output_guard.names.update(bundle.output_files)
 
-    def start_comparing(self, module: str = "") -> None:
-        """Start comparing the submitter's code and library versions with the pool's, once per submitting program.
-
-        `module` is the module of the function that the current job calls. If this process has loaded the program's code
-        bundle, only the libraries can differ, and `compare_libraries` checks them later. Otherwise the source files are
-        compared now.
-        """
-        running = running_call()
-        header = running.headers.get(BUNDLE) if running is not None and running.origin.pool_directory else None
-        if running is None or type(header) is not str or header in self._compared_headers:
-            return
-
-        if len(self._compared_headers) >= PROGRAMS_MAX:
-            self._compared_headers.clear()
-        self._compared_headers.add(header)
-        if self.entered is not None:
-            self._libraries = dict(self.entered.bundle.libraries)
-            self._module_count = 0  # This makes the next `compare_libraries` run.
-        elif (reference := reference_in(running.headers)) is not None:
-            _compare_files(running, reference, module)
-
     @cached_property
     def _states(self) -> ProgramStates:
         from .program_state import ProgramStates  # imported here because many pools never need it
 
         return ProgramStates()
 
-    def compare_state(self) -> None:
-        """Warn if this worker and the program disagree about a value that the running call can reach."""
-        if self._failures is not None and not self._failures:  # The worker has taken all of the program's values.
-            return
+    def compare_state(self) -> InvalidArgument | None:
+        """Compare the values that the running call can reach with the program's, and return the error if they differ.
+
+        Where a difference does not fail the call, only warn.
+        """
         running = running_call()
-        if running is not None and running.origin.pool_directory and type(header := running.headers.get(STATE)) is str:
-            # Skip the check if the last one agreed in the same circumstances. Only an import can add values to it.
-            circumstances = header, len(sys.modules), self.entered
-            if circumstances != self._last_agreement or self._failures:
-                agrees = self._states.check(running, header, partial(self._fetch, running), self.entered is not None)
-                self._last_agreement = circumstances if agrees else None
+        if running is None or not running.origin.pool_directory:
+            return None
+        header = running.headers.get(STATE)
+        if type(header) is not str:
+            return None
+
+        # Skip the comparison if the last one agreed in the same circumstances. Only an import can add values to it.
+        circumstances = header, len(sys.modules), self.entered
+        if circumstances == self._last_agreement and not self.failures:
+            return None
+
+        agrees, error = self._states.check(running, header, partial(self._fetch, running), self.entered is not None)
+        self._last_agreement = circumstances if agrees else None
+        return error
 
     def watch_draws(self, running: Running | None, function: Any) -> Callable[[], list[tuple[str, int]]]:
         """Call `ProgramStates.watch_draws` if this worker gets the values of its program."""
-        if running is None or self._failures is None:
+        if running is None or self.failures is None:
             return list
         function = function.func if type(function) is partial else function
         name = str(getattr(function, "__qualname__", type(function).__qualname__))
         return self._states.watch_draws(running, name, self.initializer is not None)
-
-    def compare_libraries(self) -> None:
-        """Write a warning to the job's log for each imported library whose version differs from the submitter's."""
-        # There is only something to do if libraries are left to compare, and modules were imported since the last time.
-        if not self._libraries or self._module_count == len(sys.modules) or (running := running_call()) is None:
-            return
-        from ...capture.code.surroundings import library_versions
-
-        self._module_count, pool_versions = len(sys.modules), library_versions()
-        # `pop` removes each library that is compared, so that it is reported only once.
-        for name in sorted(self._libraries.keys() & pool_versions.keys()):
-            if (program_version := self._libraries.pop(name)) != pool_versions[name]:
-                running.log(
-                    [
-                        f"{NOTE}the program has {name} {program_version}, "
-                        f"but {_describe_pool()} has {name} {pool_versions[name]}"
-                    ]
-                )
 
     def load(self, function: Sequence[Any], arguments: Sequence[Any], namespace: str) -> tuple[Any, Any, Any]:
         """Unpickle an executor call, and return (function, args, kwargs). Raises InitializerFailed.
@@ -212,7 +180,7 @@ class Programs:
         state = running.headers.get(STATE)
         # A process that serves only this program (`only_for`) takes over the program's state whenever it has changed.
         if state != self._state and type(state) is str and self.entered is not None and self.entered.bundle.only_for:
-            self._failures = self._states.take(running, state, space, fetch, self.entered.keep_state)
+            self.failures = self._states.take(running, state, space, fetch, self.entered.keep_state)
             self._state = state
 
         # Run the initializer once per bundle. If it has failed, all later calls fail too.
@@ -258,7 +226,7 @@ class Programs:
             reference = reference_in(running.headers)
             packed = b""
             if reference is not None and not running.origin.pool_directory:
-                packed = _bundle_of(running, reference).initializer
+                packed = fetch_bundle_of(running, reference).initializer
         if not packed:
             # The caller adds an entry for each bundle, so keep the dictionary bounded.
             if len(self._initializer_errors) >= PROGRAMS_MAX:
@@ -266,6 +234,9 @@ class Programs:
             return None
 
         initializer = self.initializer = space.load(values.unpack(packed), fetch)
+        # What the initializer does to the globals is no difference, so the comparison has to see them first.
+        if self.entered is not None and self.failures is None and type(state := running.headers.get(STATE)) is str:
+            self._states.start_comparison(running, state, fetch, may_see_libraries=True)
         try:
             with self._states.initializing():
                 initializer()
@@ -290,44 +261,5 @@ class Programs:
 programs: Final = Programs()
 
 
-def _bundle_of(running: Running, reference: Reference) -> Bundle:
+def fetch_bundle_of(running: Running, reference: Reference) -> Bundle:
     return fetch_bundle(running.origin, reference, running.first_metadata)
-
-
-def _compare_files(running: Running, reference: Reference, module: str) -> None:
-    """Write a warning to the job's log if the pool's own modules differ from the submitter's copies.
-
-    Also keep the pool's modules from emptying the submitter's output files.
-    """
-    from ...capture.code.bundle import digest_of
-
-    try:
-        bundle = _bundle_of(running, reference)
-    except (InvalidArgument, PermissionDenied) as error:
-        running.log(
-            [f"{NOTE}{_describe_pool()} runs its own files, and cannot compare them with the program's: {error}"]
-        )
-        return
-
-    programs.protect_output_files(bundle)
-    program_modules = bundle.modules
-
-    # Compare the modules that the pool can reach from the called `module`, as far as the bundle has them too.
-    top = module.partition(".")[0]
-    pool_modules = modules.collect_reachable({}, [module], also=top if top in program_modules else "")
-    names = [
-        name
-        for name in sorted(pool_modules.keys() & program_modules.keys())
-        # The bundle has either the text of a module or only its digest.
-        if program_modules[name].text not in (pool_modules[name].text, digest_of(pool_modules[name].text).encode())
-    ]
-    if names:
-        names_text = ", ".join(names[:SHOWN_MAX]) + (" and others" if len(names) > SHOWN_MAX else "")
-        running.log([
-            f"{NOTE}{_describe_pool()} runs another version of {names_text} than this program has: restart the "
-            "pool with the same files, or with --allow '*', so that it runs the program's code"
-        ])  # fmt: skip
-
-
-def _describe_pool() -> str:
-    return f"the pool on {socket.gethostname()}"

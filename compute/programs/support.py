@@ -12,6 +12,7 @@ from ..tasks.task import Task
 from . import recorded_calls
 from .bundles import import_bundled_task
 from .call_watch import CallWatch
+from .differences import differences
 from .programs import programs
 
 if TYPE_CHECKING:
@@ -26,8 +27,8 @@ class ProgramSupport:
     load_call = staticmethod(programs.load)
 
     # Comparing this process with the program.
-    compare_code = staticmethod(programs.start_comparing)
-    compare_state = staticmethod(programs.compare_state)
+    start_comparing = staticmethod(differences.start)
+    find_difference = staticmethod(differences.find_error)
 
     # Surrounding a call, and recording its inputs.
     watch_call = staticmethod(CallWatch)
@@ -45,11 +46,11 @@ class ProgramSupport:
 
     def import_task(self, target: str) -> Task[..., Any]:
         """Import the task "module:name" from the bundle. Raises InvalidArgument."""
-        programs.start_comparing()
+        differences.start()
         try:
             return import_bundled_task(target)
         finally:
-            programs.compare_libraries()  # The import may have loaded further libraries.
+            differences.compare_libraries()  # The import may have loaded further libraries.
 
     def unpickle(self, data: bytes | IO[bytes]) -> Any:
         """Load a pickle that needs none of the program's globals, such as the result of a parent."""

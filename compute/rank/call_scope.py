@@ -127,7 +127,7 @@ class CallScope:
             # (index 0).
             try:
                 if self._watch is not None:
-                    error = self._watch.check_files(error)
+                    error = self._watch.find_failure(error)
                 if error is not None or self._guard is not None:
                     self._leave_function(call, error)
                 self._check_value(call)

@@ -28,7 +28,8 @@ CHANGING = """
 
     with penstock.Executor(queue=QUEUE, {options}) as executor:
         for _ in range(2):
-            print(executor.submit(config.report, os.environ["LAB_LABEL"]).result()[1:])
+            future = executor.submit(config.report, os.environ["LAB_LABEL"])
+            print(future.exception() or future.result()[1:])
 """
 POOLS = pytest.mark.parametrize(("allowed", "options"), [("*", "pickled=True"), ("config", "")], ids=["any", "module"])
 
@@ -44,15 +45,14 @@ def run(desk, script, *arguments, **variables):
 
 @pytest.mark.long
 @POOLS
-def test_changed_state_is_named_in_a_warning_and_not_sent(desk, allowed, options):
+def test_changed_state_is_named_in_an_error_and_not_sent(desk, allowed, options):
     start_pool(desk, allowed)
     password, argument, label = (secrets.token_hex(16) for _ in range(3))
     done = run(desk, CHANGING.format(options=options), argument, LAB_PASSWORD=password, LAB_LABEL=label)
-    assert done.stdout == "[1, 0, 0]\n" * 2
-    for name in ("config.K", "config.PASSWORD", "sys.argv"):
-        assert done.stderr.count(name) == 1, done.stderr
+    assert done.stdout.count("has other values than this program for config.K, config.PASSWORD") == 2
+    assert done.stderr.count("sys.argv") == 1, done.stderr
     for text in (password, argument, "987654", "STARTED", "LOCK"):
-        assert text not in done.stderr
+        assert text not in done.stdout + done.stderr
     assert files_containing(label.encode(), desk.daemon.folder), "the search cannot read the broker's data"
     for secret in (password, argument):
         assert files_containing(secret.encode(), desk.daemon.folder) == []

@@ -45,10 +45,10 @@ def test_each_program_runs_its_own_version_of_a_module(desk):
 
 
 @pytest.mark.long
-def test_a_pool_for_named_modules_runs_its_own_files_gets_no_source_and_warns(desk):
+def test_a_pool_for_named_modules_runs_its_own_files_and_gets_no_source(desk):
     desk.write("model.py", "def rate(x): return 2 * x\nclass Fit: pass\ndef fit(): return Fit()")
     desk.pool("--allow=model")
-    desk.write("model.py", "def rate(x): return 30 * x  # private\ndef fit(): pass")
+    desk.write("model.py", "def rate(x): return 2 * x  # private\nclass Fit: pass\ndef fit(): return Fit()")
     done = desk.python("""
         import os, penstock, model
         os.environ["DATA_SET"] = "validation"
@@ -59,7 +59,7 @@ def test_a_pool_for_named_modules_runs_its_own_files_gets_no_source_and_warns(de
             assert penstock.connect().job(future.job_id).describe().failures == 1
     """)
     assert done.stdout == "{2}\n"
-    assert done.stderr.count("runs another version of model than this program") == 1
+    assert "another version" not in done.stderr
     assert done.stderr.count("Executor(env=['DATA_SET'])") == 1
     bundle = bytearray()
     for id in read_header_ids(desk.client._run(ask("job_info", queue=desk.queue, offset=0))["headers"]):

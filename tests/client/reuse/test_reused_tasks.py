@@ -192,7 +192,7 @@ def test_calls_by_name_and_bundled_tasks_are_reused(desk):
     desk.pool("--allow=helper")
     assert [desk.python(BY_NAME).stdout for _ in range(2)] == ["0 2\n"] * 2
     desk.write("helper.py", "def scale(x): return 30 * x")
-    assert desk.python(BY_NAME).stdout == "1 2\n", "this pool runs its own file"
+    assert "runs another version of helper" in desk.python(BY_NAME, code=1).stderr
     desk.pools[0].terminate(), desk.pools[0].wait()
     desk.pool("--allow=*")
     assert [desk.python(BY_NAME).stdout for _ in range(2)] == ["2 30\n"] * 2

@@ -126,7 +126,7 @@ def test_calls_by_name_reach_the_pool_that_has_their_function_and_its_parameters
     program = """
         import pathlib, penstock, reports
 
-        with penstock.Executor(queue=QUEUE) as executor:
+        with penstock.Executor(queue=QUEUE, bundle=False) as executor:  # The pools cannot compare their code.
             futures = [executor.submit(reports.report, 3, "USD"), executor.submit(reports.added)]
             # An error inside the function does not wait for the busy pool.
             assert "unsupported operand" in str(executor.submit(reports.add, 1, "a").exception(60))
@@ -134,3 +134,27 @@ def test_calls_by_name_reach_the_pool_that_has_their_function_and_its_parameters
             assert [future.result(60) for future in futures] == [3, 7]
     """
     desk.python(program, "new/submit.py")
+
+
+def test_a_call_by_name_waits_for_the_pool_that_has_its_version_of_the_module(desk):
+    desk.write("old/reports.py", HEAD + "def rate(): return 19")
+    desk.write("new/reports.py", HEAD + "def rate(): return 7")
+    desk.pool("--tasks=reports", "--allow=reports", "--grace=0s", cwd="new")
+    desk.client.submit(desk.queue, {}, task="block")
+    wait_until((desk.directory / "new/blocked").exists, "the long job has started")
+    log = desk.pool("--allow=reports", cwd="old")
+
+    program = f"""
+        import pathlib, time, penstock, reports
+
+        with penstock.Executor(queue=QUEUE) as executor:
+            future = executor.submit(reports.rate)
+            for _ in range(3000):
+                if future.done() or "is left to a pool" in pathlib.Path({str(log)!r}).read_text():
+                    break
+                time.sleep(0.02)
+            pathlib.Path("go").touch()
+            print(future.result(60))
+    """
+    assert desk.python(program, "new/submit.py").stdout == "7\n"
+    assert "runs another version of reports" in log.read_text()
