@@ -84,7 +84,10 @@ def _is_imported(value: Any) -> bool:
 def _names_in(code: CodeType) -> tuple[str, ...] | None:
     """Return the names that this code may use as globals, or None if it may look up names dynamically (`eval`)."""
     names = {name for inner in codes_in(code) for name in inner.co_names}
-    return None if names & LOOK_UPS or {"modules", "__name__"} <= names else tuple(names)
+    reads_own_module = {"modules", "__name__"} <= names  # as in `sys.modules[__name__]`
+    if names & LOOK_UPS or reads_own_module:
+        return None
+    return tuple(names)
 
 
 @lru_cache(maxsize=1_000)

@@ -41,15 +41,19 @@ def find_hinted_globals(owner: type | FunctionType) -> set[str]:
         elif (origin := typing.get_origin(hint)) is not typing.Literal:
             # Follow the arguments of a generic type. The strings in `Literal` and the metadata of `Annotated` are not
             # types.
-            for argument in typing.get_args(hint)[: 1 if origin is typing.Annotated else None]:
+            arguments = typing.get_args(hint)
+            if origin is typing.Annotated:
+                arguments = arguments[:1]
+            for argument in arguments:
                 pending += argument if type(argument) is list else [argument]  # `Callable` has a list of parameters.
     return names
 
 
 @lru_cache(maxsize=10_000)
 def _parse_names(text: str) -> frozenset[str]:
+    """Return the names in an annotation that is written as a string."""
     try:
-        return frozenset(_list_names(ast.parse(text.lstrip("*"), mode="eval"), True))
+        return frozenset(_list_names(ast.parse(text.lstrip("*"), mode="eval"), is_type=True))
     except SyntaxError, ValueError:  # An annotation may be any text.
         return frozenset()
 
@@ -66,7 +70,7 @@ def _list_names(node: ast.AST, is_type: bool) -> Iterator[str]:
             yield from _parse_names(text)
         # In `Annotated[T, ...]`, only T is a type. The strings in the metadata and in `Literal[...]` are plain values.
         case ast.Subscript(ast.Name("Annotated") | ast.Attribute(_, "Annotated"), ast.Tuple([first, *_])) if is_type:
-            yield from _list_names(first, True)
+            yield from _list_names(first, is_type=True)
             is_type = False
         case ast.Subscript(ast.Name("Literal") | ast.Attribute(_, "Literal")):
             is_type = False

@@ -34,6 +34,7 @@ _HARMLESS: Final = frozenset({
 })  # fmt: skip
 CALLED: Final = "()"  # In a key, this step stands for the result of a cached function without arguments.
 CACHE: Final = type(cache(len))
+_ALIAS_DEPTH_MAX: Final = 5
 _SCOPES: Final = (ast.FunctionDef, ast.AsyncFunctionDef, ast.ClassDef, ast.Lambda)
 
 
@@ -77,11 +78,10 @@ def value_at(key: Key, fills_caches: bool = False) -> Any:
                 if name == CALLED:
                     is_cached = type(value) is CACHE and (fills_caches or value.cache_info().currsize)
                     value = value() if is_cached else MISSING
+                elif name[0] == "[":  # The step is an item, written as a list with its index.
+                    value = value[ast.literal_eval(name)[0]]
                 else:
-                    if name[0] == "[":  # The step is an item, written as a list with its index.
-                        value = value[ast.literal_eval(name)[0]]
-                    else:
-                        value = getattr(value, name)
+                    value = getattr(value, name)
             except Exception:  # A property can raise anything.
                 return MISSING
     return value
@@ -97,20 +97,18 @@ def home_of(value: object, depth: int = 0) -> Key | None:
     key = _index_homes(len(sys.modules), len(_get_cells())).get(id(value))
 
     # Otherwise, the object may be an alias: a global of the script such as `solver = config.RUN["solver"]`.
-    if key is None and _collect_aliases(len(_get_cells())):
+    if key is None and (aliases := _collect_aliases(len(_get_cells()))) and depth < _ALIAS_DEPTH_MAX:
         main = attributes_of(sys.modules["__main__"])
-        matching_aliases = (
-            names for name, names in _collect_aliases(len(_get_cells())).items() if main.get(name, MISSING) is value
-        )
-        # Take the key of the first alias's right side. Skip an alias that starts at the object itself, and stop after
-        # five levels, so that the recursion ends.
-        key = next(
-            (key_of(names, depth + 1) for names in matching_aliases if main.get(names[0]) is not value and depth < 5),
-            None,
-        )
+        for alias, right_side in aliases.items():
+            # A right side that starts at the object itself would lead back here.
+            if main.get(alias, MISSING) is value and main.get(right_side[0]) is not value:
+                key = key_of(right_side, depth + 1)
+                break
 
     # The key counts only if it still leads to this object.
-    return key if key is not None and key[0] != "__main__" and value_at(key) is value else None
+    if key is None or key[0] == "__main__" or value_at(key) is not value:
+        return None
+    return key
 
 
 def list_assigned_keys() -> list[Key]:
@@ -125,7 +123,8 @@ def setter_calls() -> Iterator[tuple[Key, Call]]:
     line = _current_line()
     for facts in all_facts:
         for call in facts.setters:
-            if (facts is not all_facts[-1] or call.node.lineno < line) and (key := key_of(call.names)):
+            has_run = facts is not all_facts[-1] or call.node.lineno < line
+            if has_run and (key := key_of(call.names)):
                 yield key, call
 
 
@@ -144,9 +143,11 @@ def list_imported_modules() -> tuple[list[str], set[str]]:
     """Return the modules that the script has imported, and those among them whose names it never uses."""
     all_facts = _all_facts()
     imported = [name for facts in all_facts for name in facts.imported if name in sys.modules]
-    # A notebook usually imports in one cell what it uses in another.
-    unused = {*all_facts[0].unused} if len(all_facts) == 1 else {*_parse_facts("\n".join(_get_cells())).unused}
-    return [*dict.fromkeys(imported)], unused
+    if len(all_facts) == 1:
+        unused = all_facts[0].unused
+    else:  # A notebook usually imports in one cell what it uses in another.
+        unused = _parse_facts("\n".join(_get_cells())).unused
+    return [*dict.fromkeys(imported)], {*unused}
 
 
 def arguments_of(call: Call) -> tuple[list[Any], dict[str, Any], list[Any]] | None:
@@ -156,22 +157,11 @@ def arguments_of(call: Call) -> tuple[list[Any], dict[str, Any], list[Any]] | No
     """
     main = attributes_of(sys.modules["__main__"])
     node = call.node
-    parts = [*node.args, *(keyword.value for keyword in node.keywords)]
     # A decorator applies to the global with that name, which must still be the decorated definition.
     decorated = [main.get(call.decorated)] if call.decorated else []
-
-    # Find the calls and the `:=` assignments inside the arguments, which would run a second time.
-    inner_calls = [
-        child for child in top_level(ast.List(parts, ast.Load())) if isinstance(child, ast.Call | ast.NamedExpr)
-    ]
-    has_side_effects = not all(
-        isinstance(child, ast.Call) and ".".join(split_dotted_name(child.func)) in _HARMLESS for child in inner_calls
-    )
-    if (
-        not call.is_certain
-        or has_side_effects
-        or any(getattr(definition, "__name__", "") != call.decorated for definition in decorated)
-    ):
+    if not call.is_certain or _has_side_effects(node):
+        return None
+    if any(getattr(definition, "__name__", "") != call.decorated for definition in decorated):
         return None
 
     # Evaluate the call in the script's globals, with a lambda that returns its arguments in place of the function.
@@ -182,6 +172,17 @@ def arguments_of(call: Call) -> tuple[list[Any], dict[str, Any], list[Any]] | No
         args, keywords = eval(compile(ast.fix_missing_locations(ast.Expression(gather)), "<script>", "eval"), main)
         return args, keywords, decorated
     return None
+
+
+def _has_side_effects(call: ast.Call) -> bool:
+    """Return whether the arguments of a call contain a `:=`, or a call other than a simple conversion."""
+    arguments = ast.List([*call.args, *(keyword.value for keyword in call.keywords)], ast.Load())
+    for node in top_level(arguments):
+        if isinstance(node, ast.NamedExpr):
+            return True
+        if isinstance(node, ast.Call) and ".".join(split_dotted_name(node.func)) not in _HARMLESS:
+            return True
+    return False
 
 
 def key_of(names: Key, depth: int = 0) -> Key | None:
@@ -204,13 +205,15 @@ def key_of(names: Key, depth: int = 0) -> Key | None:
         return str(root.__module__), root.__qualname__, *names[1:]
     if key is None or key[0] == "__main__":
         return None
+    if len(names) == 1:
+        return key
 
-    # Add the names in the middle, starting again at each module. The last name is added without looking it up, and
-    # the slices give nothing if there is only one name.
+    # Add the names in the middle, starting again at each module. The last name is added without looking it up.
     for name in names[1:-1]:
         inner = value_at((*key, name))
-        key = (inner.__name__,) if type(inner) is ModuleType and inner.__name__ in sys.modules else (*key, name)
-    return (*key, *names[1:][-1:])
+        is_module = type(inner) is ModuleType and inner.__name__ in sys.modules
+        key = (inner.__name__,) if is_module else (*key, name)
+    return (*key, names[-1])
 
 
 def split_dotted_name(node: ast.AST) -> Key:
@@ -249,8 +252,11 @@ def top_level(node: ast.AST) -> Iterator[ast.AST]:
 
 @lru_cache(maxsize=1)
 def _index_homes(module_count: int, cell_count: int) -> dict[int, Key]:
+    """Return the key of each global in the user's modules and in the script's imports, by the `id` of its value."""
     homes: dict[int, Key] = {}
-    for name in (*find_user_modules(), *list_imported_modules()[0]):
+    user_modules = [*find_user_modules()]
+    imported, _ = list_imported_modules()
+    for name in (*user_modules, *imported):
         if name != "builtins":
             for attribute, value in [*attributes_of(sys.modules.get(name)).items()]:
                 if has_identity(value) and not attribute.startswith("__"):

@@ -72,9 +72,9 @@ def select_changed_variables(variables: Mapping[str, str]) -> dict[str, str]:
 def _initial_environment() -> dict[str, str]:
     """Return the environment with which this process started, or the current environment if that is unavailable."""
     environment = own_main.environment or system.initial_environment()
-    return (
-        environment if "PATH" in environment else dict(os.environ)
-    )  # PATH is missing if `setproctitle` has overwritten it
+    if "PATH" not in environment:  # `setproctitle` has overwritten the environment.
+        return dict(os.environ)
+    return environment
 
 
 def matching_files(patterns: Sequence[str], directory: str) -> list[str]:
@@ -96,10 +96,17 @@ def matching_files(patterns: Sequence[str], directory: str) -> list[str]:
 
 
 def _expand_pattern(pattern: str, directory: str) -> Iterator[str]:
-    is_literal = os.path.exists(os.path.join(directory, pattern))  # a real file name may contain glob characters
-    for name in [pattern] if is_literal else glob.glob(pattern, root_dir=directory, recursive=True):
+    """Yield the files that one pattern matches, and those in the directories that it matches, except a study's."""
+    if os.path.exists(os.path.join(directory, pattern)):  # A real file name may contain glob characters.
+        names = [pattern]
+    else:
+        names = glob.glob(pattern, root_dir=directory, recursive=True)
+
+    for name in names:
         path = os.path.normpath(os.path.join(directory, name))
-        candidates = glob.glob(os.path.join(glob.escape(path), "**"), recursive=True) if os.path.isdir(path) else [path]
+        candidates = [path]
+        if os.path.isdir(path):
+            candidates = glob.glob(os.path.join(glob.escape(path), "**"), recursive=True)
         yield from (candidate for candidate in candidates if os.path.isfile(candidate) and not is_of_study(candidate))
 
 

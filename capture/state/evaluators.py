@@ -1,4 +1,8 @@
-"""Finds out whether a call's function may evaluate annotations, which decides whether their globals are needed."""
+"""Finds out whether a call's function may evaluate annotations, which decides whether their globals are needed.
+
+The *roots* of a call are the functions, classes and modules that it uses directly. `Reach` searches from them: it calls
+a `_visit` method for each item in `_pending`, and `_add_attributes` whenever that queue is empty.
+"""
 
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
@@ -30,9 +34,11 @@ class EvaluatorSearch:
     def _look_up(self, code: list[Any], roots: Mapping[object, Any]) -> bool:
         # Two methods of one object have the same roots, and differ only in their first code.
         first_code = code[0].__code__ if type(code[0]) is FunctionType else None
-        if (cache_key := frozenset([*roots, first_code])) not in self._results:
+        cache_key = frozenset([*roots, first_code])
+        if cache_key not in self._results:
             self._results[cache_key] = _has_evaluator(code), [*roots.values()]
-        return self._results[cache_key][0]
+        has_evaluator, _ = self._results[cache_key]
+        return has_evaluator
 
 
 def _has_evaluator(code: list[Any]) -> bool:
@@ -57,6 +63,7 @@ class _CallReach(Reach):
                 self._pending += _list_code(function.__globals__.get(name))
 
     def _add_attributes(self) -> bool:
+        """Queue the methods that the names so far may refer to, too. Return whether anything is left to visit."""
         for name, value in chain.from_iterable(vars(cls).items() for cls in self._classes):
             if name in self.names or name.startswith("__"):
                 self._pending += [code for code in _list_code(value) if id(code) not in self._seen]
@@ -70,7 +77,11 @@ def _list_code(value: Any) -> Iterator[Any]:
         yield from chain.from_iterable(map(_list_code, (value.func, *value.args, *value.keywords.values())))
     elif kind is MethodType:
         yield from (*_list_code(value.__func__), *_list_code(value.__self__))
-    elif kind in (classmethod, staticmethod, property):
-        yield from _list_code(value.fget if kind is property else value.__func__)
+    elif kind is property:
+        yield from _list_code(value.fget)
+    elif kind in (classmethod, staticmethod):
+        yield from _list_code(value.__func__)
+    elif issubclass(kind, (type, ModuleType, FunctionType, CACHE)):
+        yield value
     else:
-        yield value if issubclass(kind, (type, ModuleType, FunctionType, CACHE)) else kind
+        yield kind

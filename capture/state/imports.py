@@ -20,6 +20,8 @@ def when_imported(module: str, action: Callable[[], object]) -> None:
 
 
 class _Finder:
+    """Finds the modules that actions wait for as the other finders would, and gives them a `_Loader`."""
+
     @classmethod
     def find_spec(cls, name: str, path: Sequence[str] | None, target: ModuleType | None = None) -> ModuleSpec | None:
         if name not in _pending_actions:
@@ -32,6 +34,8 @@ class _Finder:
 
 
 class _Loader:
+    """Wraps a module's real loader, and runs the waiting actions once the module has been executed."""
+
     def __init__(self, loader: Any) -> None:
         self._loader = loader
 

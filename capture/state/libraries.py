@@ -1,5 +1,7 @@
 """Lists what the program has done to libraries: their settings, and the script's assignments and calls of setters.
 
+`list_changes` is the entry point.
+
 A *setter* is a function whose name suggests that it changes a setting. A *key* is the name of a module, followed by the
 attributes that lead to a value. In a key, CALLED stands for the result of a cached function.
 """
@@ -44,7 +46,9 @@ class Change(NamedTuple):
         if self.kind != SETTING:
             return self.package in libraries or is_own_module(self.key[0]) or self.package in sys.stdlib_module_names
         setting = SETTINGS[self.name]
-        if not setting.affects_results or (setting.default is not None and self.value == setting.default):
+        if not setting.affects_results:
+            return False
+        if setting.default is not None and self.value == setting.default:
             return False
         # A number of such a library in the arguments is enough for the setting to matter.
         return self.package in libraries or (setting.affects_numbers and setting.default is not None)
@@ -59,8 +63,9 @@ def list_changes() -> Iterator[Change]:
     for key, call in setter_calls():
         if _is_repeated(key) and "seed" not in key[-1]:
             # A call in a branch or a loop is not certain to have run, and its description has no line number.
-            line_number = call.node.lineno if call.is_certain else 0
-            text = f"the call of {ast.unparse(call.node.func)}" + (f" in line {line_number}" if line_number else "")
+            text = f"the call of {ast.unparse(call.node.func)}"
+            if call.is_certain:
+                text += f" in line {call.node.lineno}"
             yield Change(CALL, text, key, arguments_of(call) or MISSING)
         elif is_own_module(key[0]) and type(function := value_at(key)) is FunctionType:
             yield from find_library_setters(function)
@@ -82,26 +87,30 @@ def find_library_setters(function: FunctionType) -> Iterator[Change]:
     """Yield a change for each setter of a library that one of the user's own setters calls, with unknown arguments."""
     # Look for expressions such as `module.attribute.setter` in the function's code.
     for global_name, *attributes in sorted(uses_of(function.__code__).dotted):
-        if (
-            type(module := function.__globals__.get(global_name)) is ModuleType
-            and attributes
-            and SETTER.fullmatch(attributes[-1])
-        ):
-            key = (module.__name__, *attributes)
-            # Skip the user's own modules, what the settings already cover, and names that may belong to a computation.
-            if not is_own_module(key[0]) and not is_covered(key) and not _MAY_COMPUTE.fullmatch(key[-1]):
-                yield Change(
-                    CALL, f"the call of {global_name}.{'.'.join(attributes)} in {function.__name__}", key, MISSING
-                )
+        module = function.__globals__.get(global_name)
+        if type(module) is not ModuleType or not attributes or not SETTER.fullmatch(attributes[-1]):
+            continue
+
+        # Skip the user's own modules, what the settings already cover, and names that may belong to a computation.
+        key = (module.__name__, *attributes)
+        if not is_own_module(key[0]) and not is_covered(key) and not _MAY_COMPUTE.fullmatch(key[-1]):
+            yield Change(CALL, f"the call of {global_name}.{'.'.join(attributes)} in {function.__name__}", key, MISSING)
 
 
 def _is_repeated(key: Key) -> bool:
     """Return whether a worker has to repeat a statement about this key, because nothing else covers it."""
-    if CALLED in key or key[0] == "__main__":
-        return key[0] != "__main__"
-    if is_own_module(key[0]):  # Only an object that cannot be copied needs the statement.
-        return len(key) > 2 and id(owner := value_at(key[:2])) in Contents(key[:2], owner, {}, True).process_objects
-    return not is_covered(key)
+    if key[0] == "__main__":
+        return False
+    if CALLED in key:
+        return True
+    if not is_own_module(key[0]):
+        return not is_covered(key)
+
+    # The globals of the user's modules are copied. Only a part of one that cannot be copied needs the statement.
+    if len(key) <= 2:
+        return False
+    owner = value_at(key[:2])
+    return id(owner) in Contents(key[:2], owner, {}, is_rough=True).process_objects
 
 
 def is_covered(key: Key) -> bool:

@@ -26,65 +26,76 @@ def configuration(module: object) -> Configuration:
     Only the level of a library's logger counts, because the library adds its own handlers when it is imported. `module`
     is unused; every reader in `settings.py` receives its module.
     """
-    loggers = []
+    loggers: list[Logger] = []
     for name, logger in [("", logging.root), *logging.root.manager.loggerDict.copy().items()]:
-        package = name.partition(".")[0]
-        if isinstance(logger, logging.Logger) and package != "penstock":
-            # A logger is the user's unless its name belongs to an imported library.
-            is_users = package == "__main__" or package not in sys.modules or is_own_module(package)
-            descriptions = [
-                (_get_target(handler), handler.level, handler.formatter, [*handler.filters])
-                for handler in logger.handlers
-                if is_users
-            ]
-            # Keep only the handlers that have a target, which is a file or a standard stream.
-            handlers = [description for description in descriptions if description[0] is not None]
-            filters = [*logger.filters] if is_users else []
-            if handlers or filters or logger.level != (0 if name else logging.WARNING):  # Only the root has no name.
-                # The second item is the module that a worker must have imported before it configures the logger.
-                loggers.append(
-                    (name, "logging" if is_users else package, logger.level, logger.propagate, handlers, filters)
-                )
+        if isinstance(logger, logging.Logger) and (description := _describe_logger(name, logger)) is not None:
+            loggers.append(description)
 
     logs_warnings = getattr(warnings.showwarning, "__module__", "") == "logging"
     # The factory of log records is included only if the user has written it.
     factory = logging.getLogRecordFactory()
-    is_users = (factory_module := getattr(factory, "__module__", "")) == "__main__" or is_own_module(factory_module)
+    factory_module = getattr(factory, "__module__", "")
+    is_users = factory_module == "__main__" or is_own_module(factory_module)
     return logging.getLevelNamesMapping(), loggers, logs_warnings, factory if is_users else None
+
+
+def _describe_logger(name: str, logger: logging.Logger) -> Logger | None:
+    """Return the description of a logger, or None if it is Penstock's or does not differ from a new logger."""
+    package = name.partition(".")[0]
+    if package == "penstock":
+        return None
+
+    library = package  # the module that a worker must have imported before it configures the logger
+    handlers = []
+    filters = []
+    is_users = package == "__main__" or package not in sys.modules or is_own_module(package)
+    if is_users:
+        library = "logging"
+        for handler in logger.handlers:
+            if (target := _get_target(handler)) is not None:
+                handlers.append((target, handler.level, handler.formatter, [*handler.filters]))
+        filters = [*logger.filters]
+
+    default_level = logging.NOTSET if name else logging.WARNING  # Only the root has no name.
+    if handlers or filters or logger.level != default_level:
+        return name, library, logger.level, logger.propagate, handlers, filters
+    return None
 
 
 def keep_rank_loggers(warns: bool) -> None:
     """Keep `configure` from changing the loggers that the modules of this MPI rank have configured."""
-    for name, _, level, _, handlers, _ in configuration(None)[1]:
-        if name not in _applied_digests and (
-            name or handlers or level != logging.INFO
-        ):  # The pool sets the root's level.
+    _, loggers, _, _ = configuration(None)
+    for name, _, level, _, handlers, _ in loggers:
+        is_set_by_pool = not name and not handlers and level == logging.INFO  # The pool sets the root's level.
+        if name not in _applied_digests and not is_set_by_pool:
             _rank_loggers[name] = warns
 
 
-def configure(module: object, found: Configuration) -> None:
+def configure(module: object, program_configuration: Configuration) -> None:
     """Apply the program's logging configuration, which `configuration` has described, in a worker.
 
-    `found` has the level names, the loggers, whether warnings are logged, and the record factory. `module` is unused.
+    `module` is unused.
     """
-    # Apply the global settings: the names of new levels, the logging of warnings, and the record factory.
-    for name in found[0].keys() - logging.getLevelNamesMapping().keys():
-        logging.addLevelName(found[0][name], name)
-    logging.captureWarnings(found[2])
-    logging.setLogRecordFactory(found[3] or logging.getLogRecordFactory())
+    levels, loggers, logs_warnings, record_factory = program_configuration
+    for level_name in levels.keys() - logging.getLevelNamesMapping().keys():
+        logging.addLevelName(levels[level_name], level_name)
+    logging.captureWarnings(logs_warnings)
+    logging.setLogRecordFactory(record_factory or logging.getLogRecordFactory())
 
-    # Each entry is a `Logger` tuple, which starts with the logger's name and its library. The logger is configured
-    # once that library is imported, because the library may have to create it with a class of its own.
-    for entry in found[1]:
-        # Only the entries that have changed are applied, because calls may have changed the other loggers.
-        if _applied_digests.get(entry[0]) != (digest := Contents((), entry, {}).result):
-            _applied_digests[entry[0]] = digest
-            # A logger that an MPI rank has configured itself stays as it is, with a warning if one is needed.
-            if entry[0] not in _rank_loggers:
-                when_imported(entry[1], partial(_configure_logger, entry[0], *entry[2:]))
-            elif _rank_loggers[entry[0]]:
-                name = entry[0] or "root"
-                sys.stderr.write(f"penstock: an MPI rank configures the logger {name} itself, without the script\n")
+    for description in loggers:
+        name, library, level, propagates, handlers, filters = description
+        # Only the loggers that the program has changed are set, because calls may have changed the others.
+        digest = Contents((), description, {}).result
+        if _applied_digests.get(name) == digest:
+            continue
+        _applied_digests[name] = digest
+
+        if name not in _rank_loggers:
+            # The library may have to create the logger, with a class of its own.
+            when_imported(library, partial(_configure_logger, name, level, propagates, handlers, filters))
+        elif _rank_loggers[name]:
+            shown_name = name or "root"
+            sys.stderr.write(f"penstock: an MPI rank configures the logger {shown_name} itself, without the script\n")
 
 
 def _configure_logger(name: str, level: int, propagates: bool, handlers: list[Any], logger_filters: list[Any]) -> None:
@@ -97,29 +108,31 @@ def _configure_logger(name: str, level: int, propagates: bool, handlers: list[An
     logger.filters = logger_filters or logger.filters
     logger.setLevel(level)
 
-    # Skip the files whose directory does not exist on this host. `description[0]` is the target.
-    handlers = [
-        description
-        for description in handlers
-        if type(description[0]) is str or os.path.isdir(os.path.dirname(description[0][0]))
-    ]
     # The new handlers replace those for files and standard streams. Other handlers stay.
+    handlers = [(target, *options) for target, *options in handlers if _is_available(target)]
     if handlers:
-        logger.propagate, logger.handlers = (
-            propagates,
-            [existing for existing in logger.handlers if _get_target(existing) is None],
-        )
+        logger.propagate = propagates
+        logger.handlers = [existing for existing in logger.handlers if _get_target(existing) is None]
 
     for target, handler_level, formatter, filters in handlers:
         handler: logging.Handler
         if type(target) is str:
             handler = logging.StreamHandler(getattr(sys, target))
         else:  # Only the program may empty or rotate the file.
-            handler = logging.FileHandler(target[0], encoding=target[1], delay=True)
+            path, encoding = target
+            handler = logging.FileHandler(path, encoding=encoding, delay=True)
         handler.level = handler_level
         handler.formatter = formatter
         handler.filters = filters
         logger.addHandler(handler)
+
+
+def _is_available(target: Any) -> bool:
+    """Return whether a handler's target is a standard stream, or a file whose directory exists on this host."""
+    if type(target) is str:
+        return True
+    path, _ = target
+    return os.path.isdir(os.path.dirname(path))
 
 
 def _get_target(handler: logging.Handler) -> str | tuple[str, str | None] | None:

@@ -10,6 +10,7 @@ from typing import Any, Final
 from ..code.statements import MISSING
 from ..objects.contents import cell_value, dispatch_table, is_generator
 
+_HEAP_TYPE: Final = 1 << 9  # the flag of a class that was created at run time, as by a `class` statement
 _PICKLING: Final = ("__reduce_ex__", "__reduce__", "__getstate__", "__setstate__", "__slots__", "__getnewargs__")
 
 
@@ -46,22 +47,24 @@ class Filler:
         if type(copy) is Gap:
             return self._fill_gap(local, copy)
         if type(copy) is tuple:
-            local_items = local if type(local) is tuple and len(local) == len(copy) else [MISSING] * len(copy)
+            has_same_shape = type(local) is tuple and len(local) == len(copy)
+            local_items = local if has_same_shape else [MISSING] * len(copy)
             return tuple(map(self.fill, local_items, copy, strict=True))
 
         # Visit each other object once, and fill its parts from the parts of `local` if both have the same type.
         if id(copy) not in self._seen and not isinstance(copy, type | ModuleType | str | int | float):
             self._seen.add(id(copy))
-            local_parts = _list_parts(local) if type(local).__qualname__ == type(copy).__qualname__ else {}
+            has_same_type = type(local).__qualname__ == type(copy).__qualname__
+            local_parts = _list_parts(local) if has_same_type else {}
             for position, (value, replace) in _list_parts(copy).items():
-                # Each part is a value and a function that replaces it. Only the worker's value is needed.
-                local_value = local_parts.get(position, [MISSING])[0]
+                local_value, _ = local_parts.get(position, (MISSING, None))
                 filled = self.fill(local_value, value)
                 if filled is not value:
                     replace(filled)
         return copy
 
     def _fill_gap(self, local: Any, gap: Gap) -> Any:
+        """Return the worker's object if it fits the gap, or else the gap's substitute, or else MISSING."""
         if gap.filling is MISSING:
             fits = type(local).__qualname__ == gap.kind and not self._is_replaced
             if fits and not (self._is_seeded and is_generator(local)):
@@ -127,7 +130,9 @@ def update_in_place(local: Any, copy: Any, may_be_library: bool, is_data: bool) 
 
 
 def _has_only_attributes(cls: type) -> bool:
-    return all(base.__flags__ & (1 << 9) and vars(base).keys().isdisjoint(_PICKLING) for base in cls.__mro__[:-1])
+    """Return whether the `__dict__` of an instance has all its state, because no class has its own way to keep any."""
+    bases = cls.__mro__[:-1]  # without `object`
+    return all(base.__flags__ & _HEAP_TYPE and vars(base).keys().isdisjoint(_PICKLING) for base in bases)
 
 
 def _update_function(local: FunctionType, copy: FunctionType) -> bool:
@@ -137,10 +142,11 @@ def _update_function(local: FunctionType, copy: FunctionType) -> bool:
     registered with `local` instead.
     """
     if (table := dispatch_table(copy)) is not None:
-        if dispatch_table(local) is not None:
-            for cls, implementation in table.items():
-                vars(local)["register"](cls, implementation)
-        return dispatch_table(local) is not None
+        if dispatch_table(local) is None:
+            return False
+        for cls, implementation in table.items():
+            vars(local)["register"](cls, implementation)
+        return True
 
     if local.__globals__ is not copy.__globals__ or local.__code__ != copy.__code__:
         return False

@@ -39,10 +39,13 @@ class OutputGuard:
         sys.addaudithook(self._refuse_truncation)
 
     def _refuse_truncation(self, event: str, arguments: tuple[Any, ...]) -> None:
-        # The arguments of the event are the path, the mode and the flags.
-        if event != "open" or not arguments[2] & os.O_TRUNC or isinstance(arguments[0], int):
+        """Raise InvalidArgument if this audit event shows that an import is about to empty a protected file."""
+        if event != "open":
             return
-        path = os.fsdecode(arguments[0])
+        file, flags = arguments[0], arguments[2]
+        if not flags & os.O_TRUNC or isinstance(file, int):
+            return
+        path = os.fsdecode(file)
         if os.path.basename(path) not in self.names or not os.path.isfile(path):
             return
         opener = sys._getframe().f_back
@@ -72,6 +75,7 @@ class OutputGuard:
         return None
 
     def _watch_new_files(self) -> None:
+        """Find the open objects of the empty files that imports have just opened, and add them to `_watched`."""
         import fcntl  # Programs on Windows import this module too.
 
         importers = self._new_importers

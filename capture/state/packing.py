@@ -1,4 +1,8 @@
-"""Pickles one value of a module, without the parts that a worker has itself."""
+"""Pickles one value of a module, without the parts that a worker has itself.
+
+Such a part leaves a *gap* in the pickle. It is either the object of another *key*, which is the name of a module with
+the attributes that lead to a value, or it belongs to this process, like a lock.
+"""
 
 import io
 import logging
@@ -41,7 +45,8 @@ def pickled(contents: Contents, findings: Findings) -> Pickled:
     its `id`, the name of its type and, if another object can take its place, the pickle of that substitute.
     """
     has_gaps = contents.references or contents.process_objects
-    return (_WithGaps if has_gaps else _ValuePickler)(contents, findings).pickled(contents.value)
+    pickler_class = _WithGaps if has_gaps else _ValuePickler
+    return pickler_class(contents, findings).pickled(contents.value)
 
 
 class _ValuePickler(_Pickler):
@@ -63,7 +68,10 @@ class _ValuePickler(_Pickler):
             return view.__reduce__()
         if type(obj) is not FunctionType:
             return super().reducer_override(obj)
+        return self._reduce_value_function(obj, is_whole)
 
+    def _reduce_value_function(self, obj: FunctionType, is_whole: bool) -> Any:
+        """Return how to pickle a function. `is_whole` says that it is the value itself, and not one of its parts."""
         # A function that can be found by its name is pickled as usual, unless that name is the one being sent.
         name = key_by_name(obj)
         module = str(obj.__globals__.get("__name__"))
@@ -89,6 +97,7 @@ class _WithGaps(_ValuePickler):
 
 
 def _dispatcher(table: dict[type, Any]) -> Any:
+    """Rebuild a `singledispatch` function from its implementations. Stored pickles name this function."""
     function = singledispatch(table[object])
     for cls, implementation in table.items():
         function.register(cls, implementation)
@@ -101,19 +110,22 @@ def _substitute(value: Any) -> bytes | None:
     A lock becomes a new lock. A standard stream or a library's global random generator becomes that process's own. Any
     other generator is copied, or created again if it has no seed or cannot be pickled.
     """
-    reduced: Any = None  # the function that creates the substitute, and its arguments
     if type(value) in _LOCKS:
-        reduced = _LOCKS[type(value)], ()
-    elif name := global_generator(value) or next(
-        (f"sys:{stream}" for stream in _STREAMS if getattr(sys, stream) is value), None
-    ):
-        reduced = resolve_name, (name,)
-    elif is_generator(value):
-        # Copies of a generator without a seed would repeat each other, unlike those that each worker creates.
-        if has_chosen_seed(value) is False:
-            reduced = sys.modules["numpy.random"].default_rng, ()
-        # Pickle that replacement, or else the generator itself. If this fails, create a new generator of its type.
-        with suppress(Exception):  # `SystemRandom` has no state.
-            return pickle.dumps(value if reduced is None else Reduced(*reduced))
-        reduced = type(value), ()
-    return None if reduced is None else pickle.dumps(Reduced(*reduced))
+        return pickle.dumps(Reduced(_LOCKS[type(value)], ()))
+    if name := global_generator(value) or _name_of_stream(value):
+        return pickle.dumps(Reduced(resolve_name, (name,)))
+    if not is_generator(value):
+        return None
+
+    # Copies of a generator without a seed would repeat each other, unlike those that each worker creates.
+    substitute = value
+    if has_chosen_seed(value) is False:
+        substitute = Reduced(sys.modules["numpy.random"].default_rng, ())
+    with suppress(Exception):  # `SystemRandom` has no state.
+        return pickle.dumps(substitute)
+    return pickle.dumps(Reduced(type(value), ()))
+
+
+def _name_of_stream(value: object) -> str | None:
+    """Return a name such as "sys:stdout" for a standard stream, and None for any other value."""
+    return next((f"sys:{stream}" for stream in _STREAMS if getattr(sys, stream) is value), None)

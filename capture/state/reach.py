@@ -14,7 +14,7 @@ import re
 import sys
 from abc import ABCMeta
 from collections import deque
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
 from functools import cached_property, lru_cache
 from itertools import chain
@@ -115,7 +115,8 @@ class Reach:
         # `_add_attributes` may fill it again from the names that have been found.
         while self._pending or self._add_attributes():
             item = self._pending.popleft()
-            if (identity := item if type(item) is tuple else id(item)) not in self._seen:
+            identity = item if type(item) is tuple else id(item)
+            if identity not in self._seen:
                 self._seen[identity] = item
                 self._visit(item)
 
@@ -136,16 +137,19 @@ class Reach:
         elif isinstance(item, type):
             self._visit_class(item)
         elif type(item) is CACHE:
-            self.stateful_functions += [item.__wrapped__] if type(item.__wrapped__) is FunctionType else []
+            if type(item.__wrapped__) is FunctionType:
+                self.stateful_functions.append(item.__wrapped__)
             self._pending.append(item.__wrapped__)
         elif type(item) is FunctionType:
             self._visit_function(item)
 
         # A function of an importable module is also a value of that module, which the program may have replaced.
-        if (type(item) is CACHE or type(item) is FunctionType) and (key := key_by_name(item)) and is_importable(key[0]):
+        is_function = type(item) is CACHE or type(item) is FunctionType
+        if is_function and (key := key_by_name(item)) and is_importable(key[0]):
             self._pending.append(key)
 
     def _visit_module(self, name: str) -> None:
+        """Record a module as one of the user's, whose attributes the code may read, or else as a library."""
         namespace = attributes_of(sys.modules.get(name))
         is_namespace_package = "__path__" in namespace and not namespace.get("__file__")
         if is_importable(name) or is_namespace_package:
@@ -189,34 +193,47 @@ class Reach:
         uses = uses_of(function.__code__)
         self.names |= uses.names | names_in_strings(function.__code__)
         self.written |= uses.written
-        self.stateful_functions += [function] if uses.written else []
+        if uses.written:
+            self.stateful_functions.append(function)
 
-        # The globals of an importable module are queued as keys. With `globals` or `eval`, the code may read them all.
-        if is_importable(module) and attributes_of(sys.modules[module]) is namespace:
-            names = namespace.keys() if _ANY_GLOBAL & uses.names else uses.globals
-            defined = namespace.keys() | assignments_in(module).names
-            self._pending += [(module, name) for name in sorted(names & defined) if not name.startswith("__")]
-        else:  # The function travels with its globals, so only the code among them has to be followed.
-            self.script_globals |= uses.globals - uses.rebound if module == "__main__" else set()
-            values = [resolve_global(namespace, name) for name in sorted(uses.globals)]
-            values += [value.py_func for value in values if type(value).__name__ == "CPUDispatcher"]  # from Numba
-            self._pending += [
-                value for value in values if issubclass(type(value), (type, ModuleType, FunctionType, CACHE))
-            ]
+        self._add_globals(module, namespace, uses)
 
         # Code that receives a whole module, such as `str.format`, may read any of its attributes. A dotted name of
         # length 1 is a global that is used without an attribute.
         whole_values = (resolve_global(namespace, names[0]) for names in uses.dotted if len(names) == 1)
         self._whole_modules.update(value.__name__ for value in whole_values if type(value) is ModuleType)
-        # If the code loads a pickle, it may reach any of the user's classes.
-        if "read_pickle" in uses.names or (uses.names & _UNPICKLERS and uses.names & {"load", "loads"}):
-            # The pickle may also name a module that the program lacks, and that reads any of the program's modules.
-            self._whole_modules.update(imported_by_script := [*filter(is_importable, list_imported_modules()[0])])
-            self._module_objects.update(imported_by_script)
-            self._pending += _list_user_classes()
+
+        loads_pickle = "read_pickle" in uses.names or (uses.names & _UNPICKLERS and uses.names & {"load", "loads"})
+        if loads_pickle:
+            self._add_pickled_classes()
 
         if imported := imports_of(function.__code__):
             self._add_imports(imported, {part for name in uses.names for part in name.split(".")})
+
+    def _add_globals(self, module: str, namespace: dict[str, Any], uses: _Uses) -> None:
+        """Queue the globals that a function uses. `namespace` has its globals, and `module` is their `__name__`."""
+        # The globals of an importable module are queued as keys. With `globals` or `eval`, the code may read them all.
+        if is_importable(module) and attributes_of(sys.modules[module]) is namespace:
+            names = namespace.keys() if _ANY_GLOBAL & uses.names else uses.globals
+            defined = namespace.keys() | assignments_in(module).names
+            self._pending += [(module, name) for name in sorted(names & defined) if not name.startswith("__")]
+            return
+
+        # Any other function travels with its globals, so only the code among them has to be followed.
+        if module == "__main__":
+            self.script_globals |= uses.globals - uses.rebound
+        values = [resolve_global(namespace, name) for name in sorted(uses.globals)]
+        values += [value.py_func for value in values if type(value).__name__ == "CPUDispatcher"]  # from Numba
+        self._pending += [value for value in values if issubclass(type(value), (type, ModuleType, FunctionType, CACHE))]
+
+    def _add_pickled_classes(self) -> None:
+        """Reach what a pickle that a call loads may name: the user's classes, and the modules of the script."""
+        # The pickle may also name a module that the program lacks, and that reads any of the program's modules.
+        imported, _ = list_imported_modules()
+        user_modules = [*filter(is_importable, imported)]
+        self._whole_modules.update(user_modules)
+        self._module_objects.update(user_modules)
+        self._pending += _list_user_classes()
 
     def _add_imports(self, imported: Collection[str], identifiers: set[str]) -> None:
         """Reach the modules that a function imports when it runs. `identifiers` has the names in that function.
@@ -248,11 +265,9 @@ class Reach:
         keys: list[Any] = []
         for module in sorted(self._module_objects):
             names = attributes_of(sys.modules.get(module)).keys() | assignments_in(module).names
-            names = (
-                names
-                if self.names & _ANY_ATTRIBUTE or module in self._whole_modules
-                else names & {*self.names, "__getattr__"}
-            )
+            may_read_any = self.names & _ANY_ATTRIBUTE or module in self._whole_modules
+            if not may_read_any:
+                names &= {*self.names, "__getattr__"}
             # Skip special names, except `__getattr__`, which can provide any attribute of its module.
             keys += [(module, name) for name in sorted(names) if name[:2] != "__" or name == "__getattr__"]
 
@@ -265,8 +280,11 @@ class Reach:
 
 def reach_of(roots: Collection[Any], modules: list[str]) -> Reach:
     """Return what the roots can reach. `modules` has the result of an earlier search, if there was one."""
+    # The digests depend on the reached modules, in which objects have their homes. So other modules need a new search.
     reach = Reach(roots, modules, is_rough=not modules)
-    return reach if reach.modules == modules else Reach(roots, reach.modules)
+    if reach.modules == modules:
+        return reach
+    return Reach(roots, reach.modules)
 
 
 def _list_user_classes() -> list[type]:
@@ -281,7 +299,8 @@ def _is_setting(cls: type, name: str, value: Any) -> bool:
     """Return whether a class attribute is the user's, and not something that Python or a library has put there."""
     if isinstance(value, _METHODS):
         return not is_annotate_function(name)
-    if (name.startswith("_") and name.endswith("_")) or name == "_abc_impl" or hasattr(type(value), "__get__"):
+    is_internal = (name.startswith("_") and name.endswith("_")) or name == "_abc_impl"
+    if is_internal or hasattr(type(value), "__get__"):
         return False
     is_data = not has_identity(value) or (type(value) in CONTAINERS and not name.startswith("_"))
     return is_data or type(cls) is ABCMeta or holds_data(type(cls))
@@ -310,7 +329,8 @@ def uses_of(code: CodeType) -> _Uses:
                 used.add(instruction.argval)
                 chain_by_start[start] = [instruction.argval]
                 chains.append(chain_by_start[start])
-                rebound.update([instruction.argval] if instruction.opname == "STORE_GLOBAL" else ())
+                if instruction.opname == "STORE_GLOBAL":
+                    rebound.add(instruction.argval)
             elif instruction.opname in ("LOAD_ATTR", "STORE_ATTR") and start in chain_by_start:
                 chain_by_start[start].append(instruction.argval)
 
@@ -342,26 +362,33 @@ def _read_assignments(module: str, *identity: int) -> Assignments:
 
     source = sources_of({module: sys.modules[module]}).get(module) if is_own_module(module) else None
     with suppress(SyntaxError, ValueError):
-        for node in top_level(ast.parse(source.text if source else b"")):
-            if isinstance(node, ast.Assign | ast.AnnAssign) and node.value is not None:
-                targets = node.targets if isinstance(node, ast.Assign) else [node.target]
-                # `pairs_in` splits an assignment such as `a, b = 1, 2` into pairs of a target and its value.
-                for target, value in (pair for full_target in targets for pair in pairs_in(full_target, node.value)):
-                    # Find the names that are assigned. An assignment to an attribute or an item defines none.
-                    stored = {name_node.id for name_node in ast.walk(target) if isinstance(name_node, ast.Name)}
-                    stored = set() if isinstance(target, ast.Attribute | ast.Subscript) else stored
-                    names |= stored
-                    # A name is derived from the process or the time if its value uses such a function, or such a name.
-                    for derived_names, pattern in ((of_process, _PROCESS_FUNCTIONS), (of_moment, _MOMENT_FUNCTIONS)):
-                        derived_names.update(stored if _depends_on(value, derived_names, pattern) else ())
+        for target, value in _list_assignments(ast.parse(source.text if source else b"")):
+            if isinstance(target, ast.Attribute | ast.Subscript):  # This defines no global.
+                continue
+            stored = {node.id for node in ast.walk(target) if isinstance(node, ast.Name)}
+            names |= stored
+            # One item that is derived from the process does not make a whole container so.
+            is_container = isinstance(value, ast.Dict | ast.List | ast.Set | ast.Lambda)
+            if not is_container and _depends_on(value, of_process, _PROCESS_FUNCTIONS):
+                of_process |= stored
+            if _depends_on(value, of_moment, _MOMENT_FUNCTIONS):
+                of_moment |= stored
 
     return Assignments(frozenset(names), frozenset(of_process), frozenset(of_moment))
 
 
+def _list_assignments(tree: ast.Module) -> Iterator[tuple[ast.expr, ast.expr]]:
+    """Yield each target that is assigned outside functions and classes, with its value. `a, b = 1, 2` has two."""
+    for node in top_level(tree):
+        if isinstance(node, ast.Assign):
+            for target in node.targets:
+                yield from pairs_in(target, node.value)
+        elif isinstance(node, ast.AnnAssign) and node.value is not None:
+            yield from pairs_in(node.target, node.value)
+
+
 def _depends_on(value: ast.expr, names: Collection[str], functions: re.Pattern[str]) -> bool:
-    """Return whether an expression uses one of the names or functions. A container's other items still count."""
-    if isinstance(value, ast.Dict | ast.List | ast.Set | ast.Lambda) and functions is _PROCESS_FUNCTIONS:
-        return False
+    """Return whether an expression uses one of the names or functions."""
     called = (split_dotted_name(node.func)[-1:] for node in ast.walk(value) if isinstance(node, ast.Call))
     is_derived = any(isinstance(node, ast.Name) and node.id in names for node in ast.walk(value))
     return is_derived or any(functions.fullmatch("".join(name)) for name in called)

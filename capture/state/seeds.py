@@ -52,12 +52,14 @@ def seeds_of_program() -> dict[str, int]:
     }
     # Python's generator does not show whether it has had a seed, so only the sources can tell.
     # The pattern leaves out `numpy.random.seed` and `torch.manual_seed`.
-    return seed_times | (
-        {"random": when} if (when := _find_call_time(rb"(?<!\.random\.)(?<!manual_)" + _SEEDING)) else {}
-    )
+    python_seed_time = _find_call_time(rb"(?<!\.random\.)(?<!manual_)" + _SEEDING)
+    if python_seed_time != NEVER:
+        seed_times["random"] = python_seed_time
+    return seed_times
 
 
 def may_seed_own_generators(when: int = LATER) -> bool:
+    """Return whether the user's sources give a seed to some generator, at this time or later."""
     return _find_call_time(_OWN_SEEDING) >= when
 
 
@@ -84,9 +86,8 @@ class Draws:
         """Save the state of each global generator before a call, and reset its seed marker so that a new seed shows."""
         for name, generator in _list_generators():
             # A seed from before the first call was set outside the calls.
-            self._has_prior_seed[name] = self._has_prior_seed.get(name, False) or (
-                self._is_new and _is_seeded(name, generator)
-            )
+            if not self._has_prior_seed.get(name):
+                self._has_prior_seed[name] = self._is_new and _is_seeded(name, generator)
             self._states_before[name] = _dump_state(generator)
             # The marker of Python's generator is an attribute. That of NumPy's is a missing seed sequence.
             if name == "random":
@@ -104,10 +105,14 @@ class Draws:
         """Yield each generator that was used but not seeded since `begin`, and when this worker has seeded it."""
         self._is_new = False
         for name, generator in _list_generators():
-            self._has_prior_seed.setdefault(name, is_seeded := _is_seeded(name, generator))
-            if not is_seeded and _dump_state(generator) != (
-                self._states_before.get(name) or _first_state(name, generator)
-            ):
+            is_seeded = _is_seeded(name, generator)
+            self._has_prior_seed.setdefault(name, is_seeded)
+            if is_seeded:
+                continue
+
+            state = _dump_state(generator)
+            state_before = self._states_before.get(name) or _first_state(name, generator)
+            if state != state_before:
                 yield name, ON_IMPORT if self._has_prior_seed[name] else NEVER
 
 
@@ -118,6 +123,7 @@ class _SeedTracker(_random.Random):
 
 
 def _list_generators() -> Iterator[tuple[str, Any]]:
+    """Yield the name of each imported package that has a global generator, and that generator."""
     for module, name in GLOBAL_GENERATORS:
         if (generator := getattr(sys.modules.get(module), name, None)) is not None:
             yield module.partition(".")[0], generator
@@ -126,7 +132,9 @@ def _list_generators() -> Iterator[tuple[str, Any]]:
 def _is_seeded(package: str, generator: Any) -> bool:
     if package == "numpy":
         return generator._bit_generator._seed_seq is None  # `seed` discards the entropy that it has started with.
-    return bool(generator.initial_seed() < 2**32 if package == "torch" else getattr(generator, "is_seeded", False))
+    if package == "torch":
+        return bool(generator.initial_seed() < 2**32)  # A seed that the user has chosen is taken to be small.
+    return bool(getattr(generator, "is_seeded", False))  # `_SeedTracker` sets this attribute.
 
 
 def _first_state(package: str, generator: Any) -> bytes:
@@ -137,6 +145,7 @@ def _first_state(package: str, generator: Any) -> bytes:
 
 
 def _dump_state(generator: Any) -> bytes:
+    """Return the state of a generator of Python, PyTorch or NumPy."""
     if isinstance(generator, random.Random):
         return b"" if isinstance(generator, random.SystemRandom) else pickle.dumps(generator.getstate())
     if hasattr(generator, "initial_seed"):
@@ -158,14 +167,17 @@ def _search_sources(pattern: bytes, module_count: int, cell_count: int) -> int:
         {name: module for name, module in find_user_modules().items() if name != "__main__" and is_own_module(name)}
     )
 
+    texts = [(fsencode(text), True) for text in script_texts()]
+    texts += [(source.text, False) for source in sources.values()]
+
     latest = NEVER
-    for text, is_script in [
-        *((fsencode(script), True) for script in script_texts()),
-        *((source.text, False) for source in sources.values()),
-    ]:
+    for text, is_script in texts:
         for match in re.finditer(pattern, text):
-            # Skip comments. A call in the script or in an indented line runs later, and any other call on import.
-            text_before_match = text[text.rfind(b"\n", 0, match.start()) + 1 : match.start()]
-            if b"#" not in text_before_match:
-                latest = max(latest, LATER if is_script or re.match(rb"\s|def ", text_before_match) else ON_IMPORT)
+            line_start = text.rfind(b"\n", 0, match.start()) + 1
+            line_before_match = text[line_start : match.start()]
+            if b"#" in line_before_match:
+                continue
+            # Only an unindented call in a module is sure to run on import.
+            runs_later = is_script or re.match(rb"\s|def ", line_before_match)
+            latest = max(latest, LATER if runs_later else ON_IMPORT)
     return latest

@@ -17,7 +17,7 @@ _program_filters: list[tuple[Any, ...]] = []  # in a worker, the warning filters
 class Setting(NamedTuple):
     """How to read and restore some settings of a module. Both functions receive the module.
 
-    With `affects_numbers`, the setting changes computed numbers, so a shared pool that lacks it causes a warning. With
+    With `affects_numbers`, the setting changes computed numbers, so a shared pool compares it with its own. With
     `affects_results`, it can change a result in some way, so stored results depend on it, unless it has the value
     `default`.
     """
@@ -42,20 +42,14 @@ def _restore_decimal(decimal: Any, options: dict[str, Any]) -> None:
 
 def _filters(module: Any) -> list[tuple[Any, ...]]:
     """Return the warning filters. A category is given by its key, so that unpickling it imports no library."""
-    return [(*entry[:2], key_by_name(entry[2]) or entry[2], *entry[3:]) for entry in module.filters]
+    return [
+        (action, message, key_by_name(category) or category, *rest)
+        for action, message, category, *rest in module.filters
+    ]
 
 
 def _restore_filters(module: Any, filters: list[tuple[Any, ...]]) -> None:
-    """Apply the program's warning filters, as `_filters` has described them, to the `warnings` module of a worker.
-
-    Item 2 of a filter is its category. It is either a class or a key, which is a tuple of a module and a name.
-    """
-
-    def add(entry: tuple[Any, ...]) -> None:
-        """Insert a filter at the front, unless its category cannot be found."""
-        category = value_at(entry[2]) if type(entry[2]) is tuple else entry[2]
-        module.filters[:0] = [(*entry[:2], category, *entry[3:])] if isinstance(category, type) else []
-
+    """Apply the program's warning filters, as `_filters` has described them, to the `warnings` module of a worker."""
     # Only the program's changes are repeated, so that the filters that calls have added stay. The first time, drop all
     # of the worker's filters. Later, drop only those that the program has had before and has removed since.
     old_filters = [*_program_filters]
@@ -69,16 +63,24 @@ def _restore_filters(module: Any, filters: list[tuple[Any, ...]]) -> None:
 
     warnings.resetwarnings()  # This also makes Python forget its earlier decisions.
     module.filters[:] = retained
+
     # Add the new filters, and the first one again if it has changed. They are inserted at the front, so go backwards.
-    # Each waits for the import of its category.
-    for entry in reversed(
-        [
-            entry
-            for entry in filters
-            if entry not in old_filters or (entry is filters[0] and filters[0] != old_filters[0])
-        ]
-    ):
-        when_imported(entry[2][0] if type(entry[2]) is tuple else "builtins", partial(add, entry))
+    new_filters = [
+        entry for entry in filters if entry not in old_filters or (entry is filters[0] and entry != old_filters[0])
+    ]
+    for entry in reversed(new_filters):
+        _, _, category, *_ = entry
+        category_module = category[0] if type(category) is tuple else "builtins"
+        when_imported(category_module, partial(_insert_filter, module, entry))
+
+
+def _insert_filter(module: Any, entry: tuple[Any, ...]) -> None:
+    """Insert a filter at the front, unless its category cannot be found. That is a class, or its module and name."""
+    action, message, category, *rest = entry
+    if type(category) is tuple:
+        category = value_at(category)
+    if isinstance(category, type):
+        module.filters.insert(0, (action, message, category, *rest))
 
 
 def _pandas_options(pandas: Any) -> dict[str, Any]:
@@ -119,6 +121,7 @@ def _restore_plot_parameters(matplotlib: Any, parameters: dict[str, Any]) -> Non
 
 
 def _plot_backend(matplotlib: Any) -> str | None:
+    """Return the name of the backend if it only writes files, and otherwise None."""
     backend = dict.get(matplotlib.rcParams, "backend")
     return backend if str(backend).lower() in ("agg", "cairo", "pdf", "pgf", "ps", "svg") else None
 
@@ -130,7 +133,9 @@ def _restore_precisions(mpmath: Any, bits: tuple[int, int]) -> None:
 def _alarm_handler(signal: Any) -> Any:
     """Return the user's handler for the signal with which calls commonly limit their own time."""
     handler = signal.getsignal(signal.SIGALRM)
-    return handler if (module := getattr(handler, "__module__", None)) == "__main__" or is_own_module(module) else None
+    module = getattr(handler, "__module__", None)
+    is_users = module == "__main__" or is_own_module(module)
+    return handler if is_users else None
 
 
 def _torch_settings(torch: Any) -> tuple[Any, ...]:
@@ -146,13 +151,17 @@ def _restore_torch(torch: Any, values: tuple[Any, ...]) -> None:
 
 
 def _make_setting(module: str, read: str, restore: str) -> Setting:
+    """Return a setting that stored results do not depend on, from the names of its module's two functions."""
     return Setting(
-        module, lambda library: getattr(library, read)(), lambda library, value: getattr(library, restore)(value), False
+        module,
+        read=lambda library: getattr(library, read)(),
+        restore=lambda library, value: getattr(library, restore)(value),
+        affects_results=False,
     )
 
 
 SETTINGS: Final[dict[str, Setting]] = {
-    "the context of decimal": Setting("decimal", _decimal_context, _restore_decimal, True, True, {
+    "the context of decimal": Setting("decimal", _decimal_context, _restore_decimal, affects_numbers=True, default={
         "prec": 28, "rounding": "ROUND_HALF_EVEN", "Emin": -999_999, "Emax": 999_999, "capitals": 1, "clamp": 0,
         "traps": ["DivisionByZero", "InvalidOperation", "Overflow"],
     }),
@@ -165,12 +174,16 @@ SETTINGS: Final[dict[str, Setting]] = {
         lambda numpy, options: numpy.set_printoptions(**options),
     ),
     "the precision of mpmath": Setting(
-        "mpmath", lambda mpmath: (mpmath.mp.prec, mpmath.iv.prec), _restore_precisions, True, True, (53, 53)
+        "mpmath",
+        lambda mpmath: (mpmath.mp.prec, mpmath.iv.prec),
+        _restore_precisions,
+        affects_numbers=True,
+        default=(53, 53),
     ),
     "the options of pandas": Setting("pandas", _pandas_options, _restore_pandas, default={}),
     "the rcParams of Matplotlib": Setting("matplotlib", _plot_parameters, _restore_plot_parameters, default={}),
     "the backend of Matplotlib": Setting(
-        "matplotlib", _plot_backend, lambda matplotlib, name: name and matplotlib.use(name), False
+        "matplotlib", _plot_backend, lambda matplotlib, name: name and matplotlib.use(name), affects_results=False
     ),
     "the configuration of scikit-learn": Setting(
         "sklearn",
@@ -188,19 +201,26 @@ SETTINGS: Final[dict[str, Setting]] = {
     "the default timeout of sockets": _make_setting("socket", "getdefaulttimeout", "setdefaulttimeout"),
     "the limit on digits of integers": _make_setting("sys", "get_int_max_str_digits", "set_int_max_str_digits"),
     "the recursion limit": Setting(  # The worker's own functions are on the stack too.
-        "sys", lambda sys: sys.getrecursionlimit(), lambda sys, limit: sys.setrecursionlimit(max(limit, 1_000)), False
+        "sys",
+        lambda sys: sys.getrecursionlimit(),
+        lambda sys, limit: sys.setrecursionlimit(max(limit, 1_000)),
+        affects_results=False,
     ),
-    "the configuration of logging": Setting("logging", loggers.configuration, loggers.configure, False),
+    "the configuration of logging": Setting("logging", loggers.configuration, loggers.configure, affects_results=False),
     "the handler of SIGALRM": Setting(
-        "signal", _alarm_handler, lambda signal, handler: handler and signal.signal(signal.SIGALRM, handler), False
+        "signal",
+        _alarm_handler,
+        lambda signal, handler: handler and signal.signal(signal.SIGALRM, handler),
+        affects_results=False,
     ),
-    "the warning filters": Setting("warnings", _filters, _restore_filters, False),
+    "the warning filters": Setting("warnings", _filters, _restore_filters, affects_results=False),
 }  # fmt: skip
 # What the script does to these modules is covered by the settings above, or must not be repeated in a worker.
 NOT_REPEATED: Final = frozenset({
     "sys", "os", "posix", "warnings", "logging", "multiprocessing", "signal", "atexit", "faulthandler",
     "locale", "socket", "random", "resource", "asyncio", "threading", "decimal", "penstock", "IPython", "setproctitle",
 })  # fmt: skip
+# In a library that has an entry in SETTINGS, that entry covers the attributes and functions with these names.
 COVERED: Final = frozenset({
     "rcParams", "options", "mp", "iv", "use", "set_option", "set_printoptions", "set_config", "set_num_threads",
     "set_state", "set_default_dtype", "set_grad_enabled", "set_theme", "set_style", "set_context", "set_palette", "set",
@@ -211,7 +231,9 @@ COVERED: Final = frozenset({
 def current_settings(only_relevant: bool = False) -> Iterator[tuple[str, Any]]:
     """Yield the name and value of each setting whose module has been imported, or only of those that affect results."""
     for name, setting in SETTINGS.items():
-        module = sys.modules.get(setting.module) if setting.affects_results or not only_relevant else None
+        if only_relevant and not setting.affects_results:
+            continue
+        module = sys.modules.get(setting.module)
         if module is not None and not getattr(module.__spec__, "_initializing", False):
             try:
                 yield name, setting.read(module)

@@ -11,7 +11,7 @@ import pytest
 from penstock.capture.inputs.footprint import Footprint
 from penstock.capture.inputs.observer import Observer
 from penstock.capture.objects import pickling
-from penstock.capture.state.ranks import _RankAnalysis
+from penstock.capture.state.rank_analysis import _RankAnalysis
 
 
 @pytest.mark.parametrize("event", ["os.remove", "os.rmdir"])
