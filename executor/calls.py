@@ -13,6 +13,8 @@ These terms are used below:
 - The "state" is the globals of these modules that a call can reach. The "roots" are the functions, classes and modules
   in a call, from which the state is reached. "Findings" are what pickling has learned about a call, such as its roots.
 - A "stored value" is a large value that is stored once, and that calls refer to by its hash.
+- A "search" of the state finds its changes. It is too slow to be made for each call.
+- A "block" is one job that runs several calls.
 - An "offer" is a pool's announcement of the tasks that it runs.
 - A "study" is a directory in which an executor keeps results for later runs of the program.
 """
@@ -95,9 +97,9 @@ class Prepared(NamedTuple):
     """A function that was pickled once for many calls."""
 
     pickled: Pickled
-    packed: list[Any]
+    packed: list[Any]  # the pickle as it appears in a job's body
     findings: Findings
-    used: list[str]
+    used: list[str]  # the hashes of its stored values
 
 
 @cache
@@ -139,7 +141,8 @@ class CallMaker:
         self._may_take_code = True  # whether a pool may run code that is sent with jobs
         self._are_pools_here = options.is_local  # whether all known pools run on this host
         self._has_matching_pool = options.is_local  # whether a pool can run the bytecode of this Python
-        self._next_pool_query_s = self._next_variable_check_s = 0.0
+        self._next_pool_query_s = 0.0
+        self._next_variable_check_s = 0.0
 
         self.latest_roots: Mapping[object, Any] = {}  # the functions and classes that the latest call has sent
         self._copies_generator = False  # whether the latest call has sent a copy of a random generator
@@ -153,6 +156,7 @@ class CallMaker:
 
         # The findings of the latest call, the time until which its header may be used again, and that header.
         self._map_header_cache: tuple[object, float, Mapping[str, str]] = None, 0.0, NO_HEADER
+        # Variables and files may change between any two calls.
         self._header_reuse_s = 0.0 if self._wishes.env or self._wishes.files else HEADER_REUSE_S
         # The cache of `_add_state`: its argument, the digest of the state, and its result.
         self._state_header_cache: tuple[object, str, Mapping[str, str]] = None, "", NO_HEADER
@@ -162,9 +166,10 @@ class CallMaker:
         # its pickle.
         self._function_cache: tuple[int, list[object], Prepared | None] = 0, [], None
         # The spec, task and headers of the latest call, and a job with these, so that they are packed only once.
-        self._template_cache: tuple[JobSpec, str, Mapping[str, str], PackedJob] | None = None
+        self._template_cache: tuple[object, str, object, PackedJob | None] = None, "", None, None
         # Nobody can look at the jobs of a temporary broker.
-        self._describer = Describer() if options.is_study or not options.is_local else None
+        is_temporary = options.is_local and not options.is_study
+        self._describer = None if is_temporary else Describer()
         # The cache of `with_name`: the given headers, the description of the function, and the result.
         self._name_header_cache: tuple[object, bytes, Any] = None, b"", None
 
@@ -195,7 +200,8 @@ class CallMaker:
         if self._describer is not None:
             # A pickled call has its pickle first in "arguments". A body with "call" is one pickle of the whole call,
             # and never counts as small.
-            is_small = len(body["arguments"][0] if "arguments" in body else packed) <= KEPT_BYTES and "call" not in body
+            arguments = body["arguments"][0] if "arguments" in body else packed
+            is_small = len(arguments) <= KEPT_BYTES and "call" not in body
             is_kept = is_small and not used_values and len(packed) <= KEPT_BODY_BYTES
             if is_kept and SCALARS.issuperset(map(type, (*args, *kwargs.values()) if kwargs else args)):
                 header = self.with_name(header, spec, function, prepared)
@@ -212,9 +218,11 @@ class CallMaker:
             function, prepared and prepared.used, self.options.is_pickled, count_supplied(spec)
         )
         # Reuse the previous result if it was made from the same headers and description.
-        if (cached := self._name_header_cache)[0] is not header or cached[1] != description:
-            cached = self._name_header_cache = header, description, {**header, CALLED: description}
-        return cached[2]
+        cached_header, cached_description, result = self._name_header_cache
+        if cached_header is not header or cached_description != description:
+            result = {**header, CALLED: description}
+            self._name_header_cache = header, description, result
+        return result
 
     def body_of(
         self, spec: JobSpec, function: Any, prepared: Prepared | None, args: Sequence[Any], kwargs: Mapping[str, Any],
@@ -242,15 +250,15 @@ class CallMaker:
                     header = NO_HEADER
                     if is_by_name and may_send_code:
                         module_name = body["function"].partition(":")[0]
-                        # The False says that the call contains no bytecode.
-                        header = self._make_header([module_name], False)
+                        header = self._make_header([module_name], has_code=False)
                     # The job runs with the bundle, so it also needs the state that the function, or a partial's
                     # function, can reach.
                     if header:
                         wrapped = getattr(function, "func", function)
-                        self.state.update({id(wrapped): wrapped})
-                        if self._checked_search != self.state.search_count or id(wrapped) not in self._checked_roots:
-                            self._check_configuration({id(wrapped): wrapped})
+                        roots: dict[object, Any] = {id(wrapped): wrapped}
+                        self.state.update(roots)
+                        if self._checked_search != self.state.search_count or not roots.keys() <= self._checked_roots:
+                            self._check_configuration(roots)
 
                 # Check a call that may run on several MPI ranks, with the roots of both its arguments and its function.
                 if spec.uses_mpi and spec.options.get("ranks") != 1:
@@ -268,11 +276,11 @@ class CallMaker:
             if spec.headers.get(AS_TASK) and spec.uses_mpi:  # Only calls with equal targets share a batch.
                 header = {**header, TARGET: digest_of(values.pack([body["function"], self.state.digest]))}
 
-            # The last item of the cache is the template. Make a new one only if the spec, task or header differs.
-            cached = self._template_cache
-            if cached is None or cached[0] is not spec or cached[1] != task or cached[2] is not header:
-                cached = self._template_cache = spec, task, header, self._make_template(spec, task, header)
-        return body, cached[3]
+            cached_spec, cached_task, cached_header, template = self._template_cache
+            if template is None or cached_spec is not spec or cached_task != task or cached_header is not header:
+                template = self._make_template(spec, task, header)
+                self._template_cache = spec, task, header, template
+        return body, template
 
     def _make_template(self, spec: JobSpec, task: str, header: Mapping[str, str]) -> PackedJob:
         """Return a job that lacks only its body."""
@@ -285,7 +293,8 @@ class CallMaker:
         """Give the warnings about an MPI function whose calls are not sent, because their results are reused."""
         if spec.uses_mpi and spec.options.get("ranks") != 1 and self.options.is_pickled:
             with self._lock:
-                self._dump(function, findings := self._new_findings(), None)
+                findings = self._new_findings()
+                self._dump_function(function, findings)
                 self._copies_generator = findings.copies_generator
                 self._check_ranks(spec, findings.roots)
 
@@ -314,8 +323,10 @@ class CallMaker:
         This also adds what the ranks need to know to the state.
         """
         # Repeat the check only if the call has other roots than the last one, or if the notebook has a new cell.
-        if (signature := (roots.keys(), len(script_texts()))) != self._last_mpi_check:
-            check_mpi_call(roots.values(), self._wishes.sends_state and not spec.headers.get(AS_TASK))
+        signature = roots.keys(), len(script_texts())
+        if signature != self._last_mpi_check:
+            are_draws_watched = self._wishes.sends_state and not spec.headers.get(AS_TASK)
+            check_mpi_call(roots.values(), are_draws_watched)
             self._last_mpi_check = signature
         if self._copies_generator:
             warn_once(
@@ -326,28 +337,34 @@ class CallMaker:
             self.state.expect_ranks()
 
     def _add_value_list(self, header: Mapping[str, str], used_values: list[str]) -> Mapping[str, str]:
-        if self._values_header_cache[0] is not header or self._values_header_cache[1] != used_values:
-            self._values_header_cache = header, [*used_values], self.program.add_value_ids(header, used_values)
-        return self._values_header_cache[2]
+        """Return `header` with the hashes of a call's stored values. The latest result is cached."""
+        cached_header, cached_values, result = self._values_header_cache
+        if cached_header is not header or cached_values != used_values:
+            result = self.program.add_value_ids(header, used_values)
+            self._values_header_cache = header, [*used_values], result
+        return result
 
     def _add_state(self, header: Mapping[str, str]) -> Mapping[str, str]:
         """Return `header` with the path of the current state, and with the stored values that make up that state.
 
         The result is cached until the header or the state changes.
         """
-        if self._state_header_cache[0] is not header or self._state_header_cache[1] != self.state.digest:
+        cached_header, cached_digest, result = self._state_header_cache
+        if cached_header is not header or cached_digest != self.state.digest:
             state_path = os.path.join(self._wishes.secrets, self.state.digest)
             parts = self._state_values.get(self.state.digest, [])
-            self._state_header_cache = (
-                header,
-                self.state.digest,
-                self.program.add_value_ids({**header, STATE: state_path}, parts),
-            )
-        return self._state_header_cache[2]
+            result = self.program.add_value_ids({**header, STATE: state_path}, parts)
+            self._state_header_cache = header, self.state.digest, result
+        return result
 
     def _store_state_part(self, data: Any) -> str:
+        """Store a part of the state, and return its hash.
+
+        A private pool reads the parts from the directory `secrets`. Otherwise they are stored values, which each job
+        has to list. So record which other parts this one names by their hashes.
+        """
         digest = self._connection.run(self.program.store_state(data))
-        if not self._wishes.secrets:  # A description has the hashes of its parts, which have the hashes of theirs.
+        if not self._wishes.secrets:
             nested_parts = [
                 parts for name, parts in self._state_values.items() if type(data) is bytes and name.encode() in data
             ]
@@ -366,8 +383,7 @@ class CallMaker:
             self._refresh()
             findings = self._new_findings()
             used_values = list[str]()
-            # The third argument is None for a function, and the keyword arguments otherwise.
-            pickled = self._dump(function, findings, None)
+            pickled = self._dump_function(function, findings)
             # This stores the bundle, which shows whether the broker refuses it. The header itself is not needed yet.
             self._make_header(findings.modules, findings.has_code)
             if self.program.is_refused:
@@ -386,7 +402,11 @@ class CallMaker:
             return self.program.refresh_bundle(names).modules
 
     def state_parts(self, function: Any, mark: object) -> tuple[dict[str, bytes], frozenset[str]]:
-        """Return the result of `StateSender.parts_of` for a function and the initializer."""
+        """Return the result of `StateSender.parts_of` for a function and the initializer.
+
+        These are the digests of the state that they can reach, which become parts of a call's id, and the names that
+        their caches depend on. `mark` is the fingerprint of their code.
+        """
         with self._lock:
             if self.options.wishes is None or self.program.is_refused:
                 return {}, frozenset()
@@ -406,7 +426,7 @@ class CallMaker:
         """Return whether pickled calls run this program's modules, rather than the pool's own files."""
         with self._lock:
             if self.options.wishes is not None and not self.options.is_local:
-                self._make_header((), False)  # Only storing the bundle shows whether the broker refuses it.
+                self._make_header((), has_code=False)  # Only storing the bundle shows whether the broker refuses it.
             return self.options.wishes is not None and not self.program.is_refused
 
     def takes_blocks(self) -> bool:
@@ -433,9 +453,9 @@ class CallMaker:
         offers = self._connection.run(list_pool_offers(self._queue))
         tasks = {without_suffix(task) for offer in offers for queue, task in offer.runs if queue == self._queue}
         other_versions = sorted(filter(None, map(python_of_task, tasks)))
-        return (
-            make_python_mismatch_error(None, other_versions) if other_versions and VERSIONED_CALL not in tasks else None
-        )
+        if other_versions and VERSIONED_CALL not in tasks:
+            return make_python_mismatch_error(None, other_versions)
+        return None
 
     def _refresh(self) -> None:
         """Bring up to date what a new call depends on. The caller holds the lock.
@@ -453,21 +473,29 @@ class CallMaker:
 
         # Ask at intervals what the pools offer, until one of them can run the bytecode of this Python version.
         if not self._has_matching_pool and now_s >= self._next_pool_query_s:
-            with suppress(PenstockError):  # calls can be submitted even while the broker is down
-                offers = self._connection.run(within(Deadline(POOL_QUERY_INTERVAL_S), list_pool_offers(self._queue)))
-                self._has_matching_pool = any((self._queue, VERSIONED_CALL) in offer.runs for offer in offers)
-                self._may_take_code = may_take_code(offers, self._queue)
-                self._are_pools_here = {offer.info.host for offer in offers} == {socket.gethostname()}
-            self._next_pool_query_s = time.monotonic() + POOL_QUERY_INTERVAL_S
+            self._read_offers()
 
-        # Pickle the initializer, unless that has been done. The None says that it is a function, and not arguments.
         if self.options.initializer is not None and self._initializer_findings is None:
-            findings = self._new_findings()
-            pickled = self._dump(self.options.initializer, findings, None)
-            packed = self._values.pack(pickled, used_values := list[str](), at_once=True, is_code=True)
-            self.program.initializer = values.pack(packed)
-            self.program.initial_values = used_values
-            self._initializer_findings = findings
+            self._pickle_initializer()
+
+    def _read_offers(self) -> None:
+        """Ask the broker what the pools offer, and record what that means for the calls."""
+        with suppress(PenstockError):  # Calls can be submitted even while the broker is down.
+            offers = self._connection.run(within(Deadline(POOL_QUERY_INTERVAL_S), list_pool_offers(self._queue)))
+            self._has_matching_pool = any((self._queue, VERSIONED_CALL) in offer.runs for offer in offers)
+            self._may_take_code = may_take_code(offers, self._queue)
+            self._are_pools_here = {offer.info.host for offer in offers} == {socket.gethostname()}
+        self._next_pool_query_s = time.monotonic() + POOL_QUERY_INTERVAL_S
+
+    def _pickle_initializer(self) -> None:
+        """Pickle the initializer, and make it a part of the program's bundle."""
+        findings = self._new_findings()
+        pickled = self._dump_function(self.options.initializer, findings)
+        used_values: list[str] = []
+        packed = self._values.pack(pickled, used_values, at_once=True, is_code=True)
+        self.program.initializer = values.pack(packed)
+        self.program.initial_values = used_values
+        self._initializer_findings = findings
 
     def _claim_again(self) -> None:
         """Claim the stored values in a new session, and arrange to store again what the broker has lost."""
@@ -481,25 +509,32 @@ class CallMaker:
 
     def _new_findings(self) -> Findings:
         findings: Findings = _import_pickling().Findings(
-            not self._are_pools_here, self.options.writes_mapped, self._wishes.sends_state
+            sends_mapped=not self._are_pools_here,
+            writes_mapped=self.options.writes_mapped,
+            sends_state=self._wishes.sends_state,
         )
         return findings
 
-    def _dump(self, value: Any, findings: Findings, kwargs: Mapping[str, Any] | None) -> Pickled:
-        """Pickle `value`, which is a function or, if `kwargs` is given, the positional arguments of a call.
+    def _dump_function(self, function: Any, findings: Findings) -> Pickled:
+        """Pickle a function, and add what that finds to `findings`. Raises InvalidArgument if it cannot be pickled."""
+        from ..capture.objects.pickling import dump_function
 
-        What pickling finds is added to `findings`. Raises InvalidArgument if the value cannot be pickled.
-        """
-        from ..capture.objects.pickling import dump_arguments, dump_function
-
-        if kwargs is None and not callable(value):
-            raise InvalidArgument(f"{value!r} is no function", "give a function, followed by its arguments")
-        if kwargs is None:
-            # The pickler can later ask this whether the function may evaluate type annotations.
-            findings.evaluates_hints = self._evaluators.prepare(value, findings.roots)
+        if not callable(function):
+            raise InvalidArgument(f"{function!r} is no function", "give a function, followed by its arguments")
+        # The pickler can later ask this whether the function may evaluate type annotations.
+        findings.evaluates_hints = self._evaluators.prepare(function, findings.roots)
         try:
-            return dump_function(value, findings) if kwargs is None else dump_arguments(value, kwargs, findings)
-        except Exception as error:  # pickling runs user code, which can raise anything
+            return dump_function(function, findings)
+        except Exception as error:  # Pickling runs user code, which can raise anything.
+            raise make_pickling_error(error) from error
+
+    def _dump_arguments(self, args: Any, kwargs: Mapping[str, Any], findings: Findings) -> Pickled:
+        """Pickle the arguments of a call, as `_dump_function` does for its function."""
+        from ..capture.objects.pickling import dump_arguments
+
+        try:
+            return dump_arguments(args, kwargs, findings)
+        except Exception as error:  # Pickling runs user code, which can raise anything.
             raise make_pickling_error(error) from error
 
     def _get_cached_pickle(self, function: Callable[..., Any]) -> Prepared | None:
@@ -518,10 +553,10 @@ class CallMaker:
             or not all(map(is_, cached_constants, constants, strict=True))
         ):
             findings = self._new_findings()
-            # The None says that the value is a function. A small pickle needs no stored values, so the lists stay
-            # empty.
-            pickled = self._dump(function, findings, None)
-            prepared = None if pickled.is_large else Prepared(pickled, self._values.pack(pickled, []), findings, [])
+            pickled = self._dump_function(function, findings)
+            prepared = None
+            if not pickled.is_large:  # A small pickle needs no stored values.
+                prepared = Prepared(pickled, self._values.pack(pickled, []), findings, used=[])
             self._function_cache = len(sys.modules), constants, prepared
         return prepared
 
@@ -558,9 +593,10 @@ class CallMaker:
             header = self._make_header(findings.modules, findings.has_code)
             self._map_header_cache = findings, expiry_s, header
 
-        # Without the bundle, the call is sent as one pickle. The argument True means that it is pickled.
+        # Without the bundle, the call is sent as one pickle.
         if self.program.is_refused:
-            return *function_job(function, args, kwargs, True, is_final, options.pickled_results), header
+            task, body = function_job(function, args, kwargs, options.is_pickled, is_final, options.pickled_results)
+            return task, body, header
 
         # Update the state, and keep the function's stored values for as long as this call needs them.
         self.latest_roots = findings.roots
@@ -573,14 +609,15 @@ class CallMaker:
             self._values.hold(prepared.used)
             used_values += prepared.used
 
-        body: dict[str, Any] = {
+        body = {
             "function": self._values.pack(pickled, used_values) if prepared is None else prepared.packed,
             "arguments": self._values.pack(arguments, used_values),
             "namespace": self._namespace,
             "final": is_final,
             "pickled_results": options.pickled_results,
         }
-        return VERSIONED_CALL if findings.has_code or self.state.has_code else CALL, body, header
+        task = VERSIONED_CALL if findings.has_code or self.state.has_code else CALL
+        return task, body, header
 
     def _dump_missing(
         self, function: Any, args: Sequence[Any], kwargs: Any, prepared: Prepared | None, arguments: Pickled | None,
@@ -589,11 +626,11 @@ class CallMaker:
         """Pickle the function and the arguments unless they are given. Return both, and the findings of the call."""
         findings = self._new_findings()
         if prepared is None:
-            pickled = self._dump(function, findings, None)
+            pickled = self._dump_function(function, findings)
         else:
             pickled = prepared.pickled
             findings.evaluates_hints = prepared.findings.evaluates_hints
-        arguments = arguments or self._dump(args, findings, kwargs)
+        arguments = arguments or self._dump_arguments(args, kwargs, findings)
 
         # The call also depends on what was found earlier, in the prepared function and in the initializer.
         for earlier in filter(None, (prepared and prepared.findings, self._initializer_findings)):
@@ -618,5 +655,7 @@ class CallMaker:
 
         # A call by name gets the source code only if some pool may run code that is sent with jobs.
         has_sources = options.is_pickled or self._may_take_code
-        header = program.header(bundle, has_sources)  # This is None until the bundle is stored.
-        return self._connection.run(program.store(bundle, has_sources)) if header is None else header
+        header = program.header(bundle, has_sources)
+        if header is None:  # The bundle has not been stored yet.
+            return self._connection.run(program.store(bundle, has_sources))
+        return header
