@@ -1,5 +1,9 @@
 """Records what a call depends on besides its arguments and its code, so that its result is reused only while it holds.
 
+1. While the call runs in a worker, the `Observer` adds each file and variable that it uses to its `Footprint`.
+2. When the call ends, the `Recorder` adds the libraries and the inputs that the call inherits, and packs a `Record`.
+3. When a later program finds the result, `InputCheck` compares that record with the present files and variables.
+
 | module | what it does |
 |---|---|
 | `origins` | decides whether code or a file belongs to the user, a library, the system or Penstock |

@@ -43,6 +43,13 @@ class Viewpoint(NamedTuple):
     is_mpi_batch: bool = False  # whether the function is an MPI batch task of a pool
 
 
+class _Writer(NamedTuple):
+    """A call that has written a file: its position in a lookup, and whether the file is still as the call left it."""
+
+    position: int
+    is_intact: bool
+
+
 class Verdict(NamedTuple):
     """The label of an input that has changed, or "" if there is none, and the paths of the call's outputs."""
 
@@ -51,8 +58,9 @@ class Verdict(NamedTuple):
 
 
 def setup_warning(name: str, had_setup: bool) -> str:
+    preposition = "with" if had_setup else "without"
     return (
-        f"results of {name} are reused from a run {'with' if had_setup else 'without'} `setup`: "
+        f"results of {name} are reused from a run {preposition} `setup`: "
         "if that changes the libraries or programs that they use, pass reuse=False once"
     )
 
@@ -82,36 +90,46 @@ class InputCheck:
         changes = {data: self._find_changed_read(record) for data, record in records.items()}
         verdicts = [Verdict(changes[data]) for data in packed]
 
-        # For each output file, list the index of each call that wrote it, and whether the file is still as it left it.
-        writers_by_path = dict[str, list[tuple[int, bool]]]()
-        written = {
-            data: [recorded_input for recorded_input in record.inputs if recorded_input[0] == WRITTEN]
-            for data, record in records.items()
-        }
-        for index, data in enumerate(packed):
-            if written[data]:
-                # Of the paths that a name may stand for, the first is the one in this program's directory.
-                paths = [self._list_candidate_paths(records[data], name)[0] for _, name, _ in written[data]]
-                verdicts[index] = Verdict(changes[data], paths)
-                for path, output in zip(paths, written[data], strict=True):
-                    writers_by_path.setdefault(path, []).append((index, self._is_unchanged(records[data], *output)))
+        # List the calls that have written each file.
+        writers_by_path = dict[str, list[_Writer]]()
+        outputs = {data: _list_outputs(record) for data, record in records.items()}
+        for position, data in enumerate(packed):
+            if not outputs[data]:
+                continue
+            record = records[data]
+            paths = [self._resolve_output(record, name) for name, _ in outputs[data]]
+            verdicts[position] = Verdict(changes[data], paths)
+            for path, (name, state) in zip(paths, outputs[data], strict=True):
+                is_intact = self._is_unchanged(record, WRITTEN, name, state)
+                writers_by_path.setdefault(path, []).append(_Writer(position, is_intact))
 
-        # Run a file's last writer again, unless the file matches a record or is going to be written anyway.
-        for path, calls in writers_by_path.items():
-            is_being_written = path in self._writers and not self._writers[path].done()
-            if not is_being_written and not any(is_intact or verdicts[index].changed for index, is_intact in calls):
-                # Mark the last writer's verdict as changed. Each item of `calls` is a call's index and whether the file
-                # is intact.
-                verdicts[calls[-1][0]] = verdicts[calls[-1][0]]._replace(changed=self._label(WRITTEN, path))
+        self._outdate_last_writers(writers_by_path, verdicts)
         return verdicts
+
+    def _outdate_last_writers(self, writers_by_path: Mapping[str, list[_Writer]], verdicts: list[Verdict]) -> None:
+        """Mark each file's last writer as changed, unless the file matches a record or will be written anyway."""
+        for path, writers in writers_by_path.items():
+            is_being_written = path in self._writers and not self._writers[path].done()
+            if is_being_written or any(writer.is_intact or verdicts[writer.position].changed for writer in writers):
+                continue
+            last = writers[-1].position
+            verdicts[last] = verdicts[last]._replace(changed=self._label(WRITTEN, path))
+
+    def _resolve_output(self, record: Record, name: str) -> str:
+        """Return the path that a recorded output has for this program."""
+        return self._list_candidate_paths(record, name)[0]
 
     def check_checkpoint(self, packed: bytes) -> str:
         """Return what has changed since a checkpoint, or "". Outputs only have to exist, since they may have grown."""
         record = Record.unpack(packed)
-        outputs = (self._list_candidate_paths(record, name)[0] for kind, name, _ in record.inputs if kind == WRITTEN)
-        return self._find_changed_read(record) or next(
-            (f"the file {path}" for path in outputs if not os.path.exists(path)), ""
-        )
+        if changed := self._find_changed_read(record):
+            return changed
+
+        for name, _ in _list_outputs(record):
+            path = self._resolve_output(record, name)
+            if not os.path.exists(path):
+                return f"the file {path}"
+        return ""
 
     def _find_changed_read(self, record: Record) -> str:
         """Return the label of the first changed input, or else "" after giving the warnings that apply to reuse."""
@@ -124,7 +142,11 @@ class InputCheck:
             if kind != WRITTEN and not self._is_unchanged(record, kind, name, state):
                 return self._label(kind, name)
 
-        # Nothing has changed, so the result is reused. Tell the user what could not be checked.
+        self._report_unchecked(record)
+        return ""
+
+    def _report_unchecked(self, record: Record) -> None:
+        """Tell the user what could not be checked for a result that is reused."""
         if record.setup != (self._view.setup or os.environ.get(SETUP, "")):
             self._warn(setup_warning(self._view.name, bool(record.setup)))
         if record.is_incomplete:
@@ -135,7 +157,6 @@ class InputCheck:
                 self._give_notice(name)
         if record.of_setup and self._view.setup:
             self._view.unwatched(f"{inputs.UNWATCHED}`setup`")
-        return ""
 
     def _give_notice(self, name: str) -> None:
         """Report the unwatched input or the warning that the name of a recorded VARIABLE stands for."""
@@ -159,19 +180,17 @@ class InputCheck:
         """
         check = InputCheck(self._view._replace(is_local=False), self._warn, {})
         record = Record.unpack(packed)._replace(directory=directory)  # The project may have been copied from there.
-        return next(
-            (
-                self._label(*recorded_input[:2])
-                for recorded_input in record.inputs
-                if not check._is_unchanged(record, *recorded_input)
-            ),
-            "",
-        )
+        for kind, name, state in record.inputs:
+            if not check._is_unchanged(record, kind, name, state):
+                return self._label(kind, name)
+        return ""
 
     def _is_unchanged(self, record: Record, kind: int, name: str, state: State) -> bool:
         """Return whether an input is unchanged. An input that this program cannot see passes with a warning."""
-        # Variables and libraries, which are the kinds in _LABELS, have names instead of paths.
-        candidates = [name] if kind in _LABELS else self._list_candidate_paths(record, name)
+        if kind in (VARIABLE, LIBRARY):
+            candidates = [name]
+        else:
+            candidates = self._list_candidate_paths(record, name)
         if all(self._is_same(kind, candidate, state) for candidate in candidates):
             return True
         # The input differs. That is a change, unless the pool is elsewhere and this program cannot see the input.
@@ -200,7 +219,10 @@ class InputCheck:
         # Compare with made-up states, to ask whether the file is unreadable, and whether its directory is missing.
         if self._is_same(kind, name, (None, inputs.UNREADABLE)):
             return True
-        directory = name.partition("\0")[0] if kind == inputs.LISTED else os.path.dirname(name)
+        if kind == inputs.LISTED:
+            directory, _, _ = name.partition("\0")
+        else:
+            directory = os.path.dirname(name)
         return is_other_host and self._is_same(TESTED, directory, (None, MISSING))
 
     def _list_candidate_paths(self, record: Record, name: str) -> list[str]:
@@ -212,49 +234,57 @@ class InputCheck:
         recorded_directory = record.directory
         if not os.path.isabs(name):
             return [os.path.join(our_directory, name)]
-        # A path outside the recorded directory, or in a project that has not moved, stands only for itself.
-        if (
-            not recorded_directory
-            or recorded_directory == our_directory
-            or not name.startswith((recorded_directory + os.sep, recorded_directory + "\0"))
-        ):
+
+        has_moved = recorded_directory and recorded_directory != our_directory
+        is_in_project = name.startswith((recorded_directory + os.sep, recorded_directory + "\0"))
+        if not (has_moved and is_in_project):
             return [name]
+
         # The project has been copied or moved. Try the path in the copy, and the original if that still exists.
-        return [
-            our_directory + name.removeprefix(recorded_directory),
-            *([name] if os.path.isdir(recorded_directory) else []),
-        ]
+        paths = [our_directory + name.removeprefix(recorded_directory)]
+        if os.path.isdir(recorded_directory):
+            paths.append(name)
+        return paths
 
     def _compare(self, kind: int, name: str, state: State) -> bool:
-        """Return whether an input, as this program sees it now, matches its recorded `state`.
-
-        A VARIABLE whose name has a special prefix stands for something else. `state[1]` is the recorded digest.
-        """
-        if kind == VARIABLE and name == SETUP and self._view.setup:
-            return digest_of_variable(name, self._view.setup) == state[1]
+        """Return whether an input, as this program sees it now, matches its recorded `state`."""
+        _, digest = state
         if kind == VARIABLE and name.startswith(inputs.FROM_SETUP):  # `setup` sets it, unless the program overrides it.
             return name.removeprefix(inputs.FROM_SETUP) not in self._view.overridden
-        if kind == VARIABLE and name.startswith(inputs.IN_PATH):  # Where PATH leads for a program.
-            return inputs.digest_of_program(name.removeprefix(inputs.IN_PATH), None) == state[1]
-        if kind == VARIABLE and name.startswith(inputs.IN_LIBRARY_PATH):  # Where LD_LIBRARY_PATH leads for a library.
-            return digest_of_text(inputs.find_library_file(name.removeprefix(inputs.IN_LIBRARY_PATH))) == state[1]
-        if kind == VARIABLE and name.endswith("*"):  # All variables with a prefix.
-            return inputs.digest_of_variables(name[:-1], os.environ) == state[1]
         if kind == VARIABLE:
-            return digest_of_variable(name, os.environ.get(name)) == state[1]
-
+            return self._digest_variable(name) == digest
         if kind == LIBRARY:
-            return name in self._distributions and inputs.read_version(self._distributions[name]) == state[1]
+            return name in self._distributions and inputs.read_version(self._distributions[name]) == digest
 
         # This is a path. Refresh its cached status, and its directory too, since NFS also remembers missing names.
-        self._refresh(os.path.dirname(path := name.partition("\0")[0]))
+        path, _, _ = name.partition("\0")
+        self._refresh(os.path.dirname(path))
         self._refresh(path)
         return inputs.is_unchanged(kind, name, state)
+
+    def _digest_variable(self, name: str) -> bytes:
+        """Return the digest of a VARIABLE as this program sees it. Some names stand for something else."""
+        if name == SETUP and self._view.setup:
+            return digest_of_variable(name, self._view.setup)
+        if name.startswith(inputs.IN_PATH):  # Where PATH leads for a program.
+            return inputs.digest_of_program(name.removeprefix(inputs.IN_PATH), None)
+        if name.startswith(inputs.IN_LIBRARY_PATH):  # Where LD_LIBRARY_PATH leads for a library.
+            return digest_of_text(inputs.find_library_file(name.removeprefix(inputs.IN_LIBRARY_PATH)))
+        if name.endswith("*"):  # All variables with a prefix.
+            return inputs.digest_of_variables(name.removesuffix("*"), os.environ)
+        return digest_of_variable(name, os.environ.get(name))
 
     @cached_property
     def _distributions(self) -> dict[str, str]:
         return inputs.find_distributions()
 
     def _label(self, kind: int, name: str) -> str:
+        """Return the name of an input as users see it."""
+        if kind == VARIABLE and name == SETUP:
+            return "the setup of the nodes"
         path = os.path.join(*name.split("\0")).removeprefix(self._view.directory + os.sep).removeprefix(f".{os.sep}")
-        return "the setup of the nodes" if (kind, name) == (VARIABLE, SETUP) else _LABELS.get(kind, "") + path
+        return _LABELS.get(kind, "") + path
+
+
+def _list_outputs(record: Record) -> list[tuple[str, State]]:
+    return [(name, state) for kind, name, state in record.inputs if kind == WRITTEN]

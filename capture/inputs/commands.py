@@ -8,7 +8,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import lru_cache
 from itertools import pairwise
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from .origins import is_data
 from .record import IN_LIBRARY_PATH, IN_PATH, JOB_SIZE, Stamp, find_library_file, stamp_in
@@ -25,14 +25,20 @@ _UNSIZED_LAUNCHER: Final = re.compile(
     r"(?m)^[^#\n]*?\b(?:mpiexec|mpirun|srun)(?:\.\w+)?\s"
     r"(?![^;&|\n]*(?<!\S)(?:-np?[\s\d]|--(?:np?|ntasks)[\s=]|--version))"
 )
+_SHELL_WORD: Final = re.compile(r"""'[^']*'|"[^"]*"|[^\s=<>|;&()'"]+""")
 _IMPORT: Final = re.compile(r"^\s*(?:from|import)\s+([\w.]+)", re.MULTILINE)
 _VARIABLE: Final = re.compile(r"""\$\{?([A-Z]\w+)|(?:environ|environ\.get|getenv|ENV)\s*[(\[{]\s*["'](\w+)""")
 _ORIGIN: Final = re.compile(r"\$\{?ORIGIN\}?")
 # A program has the names of its source files for debuggers, of its logs, and of files that describe the machine.
 _NOT_READ: Final = re.compile(r"\.([ch](c|h|pp|xx)?|f(or|\d\d)?|cu|rs|go|o|log)$|^/var/", re.IGNORECASE)
 
-# The libraries of a program, the directories that include its search path, and its strings by their first component.
-_ElfReferences = tuple[list[str], list[str], dict[str, list[str]]]
+
+class _ElfReferences(NamedTuple):
+    """What a compiled program or library seems to refer to."""
+
+    libraries: list[str]
+    directories: list[str]  # These include its search path for libraries.
+    strings: dict[str, list[str]]  # the strings that may be paths, by their first component
 
 
 def find_command_inputs(event: str, event_args: tuple[Any, ...]) -> tuple[list[str], list[str], list[str]]:
@@ -41,66 +47,113 @@ def find_command_inputs(event: str, event_args: tuple[Any, ...]) -> tuple[list[s
     The result has three lists: the paths that they name, the paths at which a new library would take effect, and
     their environment variables.
     """
-    # The event's arguments are (command,) for `os.system`, and otherwise start with the program and its argv. Split the
-    # words further, as a shell would, because a word may be a whole shell command.
-    argv = [*map(os.fsdecode, event_args[:1] if event == "os.system" else event_args[1])]
-    directory = os.fsdecode(event_args[2] or "") if event == "subprocess.Popen" else ""
-    parts = [
-        part.strip("'\"") for word in argv for part in re.findall(r"""'[^']*'|"[^"]*"|[^\s=<>|;&()'"]+""", word[:4096])
-    ]
+    directory = ""
+    if event == "os.system":  # The only argument is the command.
+        argv = [os.fsdecode(event_args[0])]
+        shell_commands = argv
+    else:  # The arguments start with the program and its argv, and end with the environment.
+        argv = [*map(os.fsdecode, event_args[1])]
+        shell_commands = _words_after("-c", argv)
+        if event == "subprocess.Popen":
+            directory = os.fsdecode(event_args[2] or "")
+    environment = event_args[-1] if isinstance(event_args[-1], Mapping) else os.environ
 
-    # Any word may be a path: in the working directory or after a `cd`, as a glob, or as a module after `-m`.
-    paths = [os.path.join(directory, word) for word in dict.fromkeys([*argv, *parts]) if 0 < len(word) < 4096]
-    directories = [directory]
-    for cd_target in [after for word, after in pairwise(parts) if word == "cd"][:SCRIPTS_MAX]:
-        directories.append(os.path.join(directories[-1], cd_target))
-        paths += filter(os.path.isfile, (os.path.join(directories[-1], part) for part in parts))
-    paths += [match for pattern in paths if "*" in pattern for match in glob.glob(pattern)]
-    modules = [after.replace(".", "/") for word, after in pairwise(parts) if word == "-m"]
-    paths += [os.path.join(directory, module + ending) for module in modules for ending in (".py", "/__main__.py")]
+    search = _CommandSearch(argv, directory)
+    search.add_command_line(shell_commands)
+    search.read_scripts()
+    search.add_variables()
+    search.scan_programs(environment)
 
-    # Add the programs that are found through PATH.
-    shell_commands = argv if event == "os.system" else [after for word, after in pairwise(argv) if word == "-c"]
-    programs = _find_programs("\n".join([" ".join(parts), *shell_commands]))
-    paths += programs.values()
+    if directory:
+        search.paths.append(directory)
+    return search.paths, search.tested_paths, sorted(search.variables)
 
-    # Read the user's scripts among these paths, and add the files and programs that they name.
-    texts = [*argv]
-    seen = {*paths}
-    for name in paths:  # The list grows while the scripts are read.
-        if len(texts) - len(argv) < SCRIPTS_MAX and (text := _read_script(name)):
-            texts.append(text)
-            directories.append(os.path.dirname(name))
-            programs |= _find_programs(text) if name.endswith("sh") or re.match(r"#!.*sh\b", text) else {}
-            referenced = [*_find_files(text, [directory, os.path.dirname(name)]), *programs.values()]
-            paths += (new_names := [path for path in referenced if path not in seen])
-            seen.update(new_names)
 
-    # Collect the variables that the arguments and scripts mention. The place of each program in PATH counts as a
-    # variable too.
-    variables = {"".join(groups) for text in texts for groups in _VARIABLE.findall(text)}
-    variables.update(IN_PATH + name for name in programs)
-    if _UNSIZED_LAUNCHER.search("\n".join([" ".join(argv), *texts[len(argv) :]]).replace("\\\n", " ")):
-        variables.add(JOB_SIZE)
+class _CommandSearch:
+    """Collects what one command may use. `directory` is its working directory, or "" for that of this process."""
 
-    # Scan the user's compiled programs for the files and shared libraries that they need.
-    search_path = _library_directories(
-        event_args[-1] if isinstance(event_args[-1], Mapping) else os.environ, texts, directories
-    )
-    tested_paths = []
-    for name in paths:  # The list grows again, since libraries need further libraries.
-        libraries, embedded_path, strings = _scan_program(name)
-        referenced = [*filter(os.path.isfile, _candidate_paths(strings, directories))]
-        for library in libraries:
-            copies = (find_library_file(library, library_dir) for library_dir in [*search_path, *embedded_path])
-            if user_copies := [copy for copy in copies if copy and is_data(copy, os.getcwd())]:
-                variables.add(IN_LIBRARY_PATH + library)
-                tested_paths += [os.path.join(library_dir, library) for library_dir in embedded_path]
-                referenced += user_copies
-        paths += {*referenced} - seen
-        seen.update(referenced)
+    def __init__(self, argv: list[str], directory: str) -> None:
+        self.paths: list[str] = []  # the paths that the command, its scripts and its programs name
+        self.tested_paths: list[str] = []  # the paths at which a new library would take effect
+        self.variables: set[str] = set()
+        self._argv = argv
+        self._directory = directory
+        self._directories = [directory]  # all directories at which a relative path may start
+        self._programs: dict[str, str] = {}  # the paths of the programs that are found through PATH, by name
+        self._scripts: list[str] = []  # the texts of the user's scripts
 
-    return [*paths, *filter(None, [directory])], tested_paths, sorted(variables)
+    def add_command_line(self, shell_commands: list[str]) -> None:
+        """Add the paths and the programs that the command line names. `shell_commands` are those that a shell runs."""
+        # Split the arguments further, as a shell would, because an argument may be a whole shell command.
+        words = [word.strip("'\"") for argument in self._argv for word in _SHELL_WORD.findall(argument[:4096])]
+
+        # Any word may be a path: in the working directory or after a `cd`, as a glob, or as a module after `-m`.
+        names = dict.fromkeys([*self._argv, *words])
+        self.paths += [os.path.join(self._directory, name) for name in names if 0 < len(name) < 4096]
+        for target in _words_after("cd", words)[:SCRIPTS_MAX]:
+            directory = os.path.join(self._directories[-1], target)
+            self._directories.append(directory)
+            self.paths += filter(os.path.isfile, (os.path.join(directory, word) for word in words))
+        self.paths += [match for pattern in self.paths if "*" in pattern for match in glob.glob(pattern)]
+        for module in _words_after("-m", words):
+            stem = module.replace(".", "/")
+            self.paths += [os.path.join(self._directory, stem + ending) for ending in (".py", "/__main__.py")]
+
+        self._programs = _find_programs("\n".join([" ".join(words), *shell_commands]))
+        self.paths += self._programs.values()
+
+    def read_scripts(self) -> None:
+        """Read the user's scripts among the paths, and add the files and programs that they name."""
+        seen = {*self.paths}
+        for script_path in self.paths:  # The list grows while the scripts are read.
+            if len(self._scripts) >= SCRIPTS_MAX:
+                return
+            text = _read_script(script_path)
+            if not text:
+                continue
+
+            script_directory = os.path.dirname(script_path)
+            self._scripts.append(text)
+            self._directories.append(script_directory)
+            is_shell_script = script_path.endswith("sh") or re.match(r"#!.*sh\b", text)
+            if is_shell_script:
+                self._programs |= _find_programs(text)
+
+            referenced = [*_find_files(text, [self._directory, script_directory]), *self._programs.values()]
+            new_paths = [path for path in referenced if path not in seen]
+            self.paths += new_paths
+            seen.update(new_paths)
+
+    def add_variables(self) -> None:
+        """Add the variables that the arguments and scripts mention. The place of a program in PATH counts as one."""
+        for text in [*self._argv, *self._scripts]:
+            self.variables.update("".join(groups) for groups in _VARIABLE.findall(text))
+        self.variables.update(IN_PATH + name for name in self._programs)
+
+        all_text = "\n".join([" ".join(self._argv), *self._scripts])
+        if _UNSIZED_LAUNCHER.search(all_text.replace("\\\n", " ")):
+            self.variables.add(JOB_SIZE)
+
+    def scan_programs(self, environment: Mapping[Any, Any]) -> None:
+        """Scan the user's compiled programs among the paths, and add the files and shared libraries that they need."""
+        search_path = _library_directories(environment, [*self._argv, *self._scripts], self._directories)
+        seen = {*self.paths}
+        for path in self.paths:  # The list grows, since libraries need further libraries.
+            program = _scan_program(path)
+            referenced = [*filter(os.path.isfile, _candidate_paths(program.strings, self._directories))]
+            for library in program.libraries:
+                copies = (find_library_file(library, directory) for directory in [*search_path, *program.directories])
+                if user_copies := [copy for copy in copies if copy and is_data(copy, os.getcwd())]:
+                    self.variables.add(IN_LIBRARY_PATH + library)
+                    self.tested_paths += [os.path.join(directory, library) for directory in program.directories]
+                    referenced += user_copies
+
+            self.paths += {*referenced} - seen
+            seen.update(referenced)
+
+
+def _words_after(marker: str, words: Sequence[str]) -> list[str]:
+    return [following for word, following in pairwise(words) if word == marker]
 
 
 def _library_directories(environment: Mapping[Any, Any], texts: Sequence[str], directories: Sequence[str]) -> list[str]:
@@ -118,18 +171,14 @@ def _library_directories(environment: Mapping[Any, Any], texts: Sequence[str], d
             entries += os.path.expanduser(word), f"./{word}"
 
     # Resolve each entry in each directory, and keep the distinct results that exist.
-    return [
-        *filter(
-            os.path.isdir,
-            dict.fromkeys(os.path.join(directory, entry) for entry in entries for directory in directories),
-        )
-    ]
+    candidates = dict.fromkeys(os.path.join(directory, entry) for entry in entries for directory in directories)
+    return [*filter(os.path.isdir, candidates)]
 
 
 def _scan_program(name: str) -> _ElfReferences:
     """Return the libraries, directories and strings in one of the user's ELF files, or nothing for any other path."""
     if not os.path.isfile(name) or not is_data(path := os.path.realpath(name), os.getcwd()):
-        return [], [], {}
+        return _ElfReferences([], [], {})
     return _scan_elf(path, stamp_in(os.stat(path)))
 
 
@@ -142,7 +191,8 @@ def _scan_elf(path: str, stamp: Stamp) -> _ElfReferences:
     """
     text = ""
     with suppress(OSError), open(path, "rb") as file:
-        text = file.read(ELF_BYTES).decode("latin-1") if file.read(4) == b"\x7fELF" else ""
+        if file.read(4) == b"\x7fELF":
+            text = file.read(ELF_BYTES).decode("latin-1")
 
     # Find the directories of search paths, in which $ORIGIN stands for the file's own directory.
     entries = ":".join(re.findall(r"\0((?:[/.]|\$\{?ORIGIN)[ -~]*)(?=\0)", text)).split(":")
@@ -157,7 +207,7 @@ def _scan_elf(path: str, stamp: Stamp) -> _ElfReferences:
         if not _NOT_READ.search(string):
             strings.setdefault(string.partition("/")[0], []).append(string)
     libraries = re.findall(r"\0(lib[\w.+-]+\.so[.\d]*)(?=\0)", text)
-    return libraries, directories, strings
+    return _ElfReferences(libraries, directories, strings)
 
 
 def _candidate_paths(strings: Mapping[str, list[str]], directories: Sequence[str]) -> Iterator[str]:
@@ -172,7 +222,12 @@ def _candidate_paths(strings: Mapping[str, list[str]], directories: Sequence[str
 def _find_programs(text: str) -> dict[str, str]:
     """Return the programs that some shell commands find through PATH, with their paths."""
     commands = filter(None, map(str.split, re.split(r"[;&|()`\n]", text[:SCRIPT_BYTES])))
-    names = {name for argv in commands for name in argv[: 20 if _LAUNCHERS.fullmatch(argv[0]) else 1]}
+    names = set[str]()
+    for argv in commands:
+        if _LAUNCHERS.fullmatch(argv[0]):  # The program that it starts is among the following words.
+            names.update(argv[:20])
+        else:
+            names.add(argv[0])
     return {name: path for name in sorted(names) if re.fullmatch(r"\w[\w.+-]*", name) and (path := shutil.which(name))}
 
 

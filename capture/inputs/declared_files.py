@@ -34,17 +34,17 @@ class FileDigests:
         parts = {}
         new_entries = dict[str, list[Any]]()
         for path in paths:
-            with doubt_on_error(label := f"the file {os.path.relpath(path, directory)}"):
+            label = f"the file {os.path.relpath(path, directory)}"
+            with doubt_on_error(label):
                 system.refresh_status(path)
                 status = os.stat(path)
-                # An entry is a digest followed by the fields of a stamp. An unknown file gets an empty stamp, so it is
-                # read.
-                digest, *stamp = self._entries.get(path, [""])
+                digest, *stamp = self._entries.get(path, [""])  # An unknown file gets an empty stamp, so it is read.
                 if stamp != [*stamp_in(status)]:
                     # A file that was just written could change again without a new stamp, so its digest is not kept.
                     is_settled = not time_to_settle_s(status)
                     digest = digest_of_file(path).hex()
-                    new_entries |= {path: [digest, *stamp_in(status)]} if is_settled else {}
+                    if is_settled:
+                        new_entries[path] = [digest, *stamp_in(status)]
                 parts[label] = bytes.fromhex(digest)
 
         with self._lock:

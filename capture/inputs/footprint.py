@@ -7,7 +7,7 @@ glob pattern. A path is *named* if C code or a command may use it, where no hook
 
 import os
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from itertools import chain, islice
 from typing import Final
 
@@ -57,7 +57,8 @@ class Footprint:
         self.links: dict[str, str] = {}  # the target of each link that the call has made
         self.ignored: set[str] = set()  # logs, and temporary or deleted files and directories
         self.hides_reads = False  # true if the call runs a command or a library that reads whole directories
-        self.may_write = self.has_database = False  # The first is true if C code or a command may write named files.
+        self.may_write = False  # true if C code or a command may write the named files
+        self.has_database = False  # true if the call has opened a file of SQLite
         self.on_creation: Callable[[], object] = object  # is called before the call creates a path that it has missed
         self.user_state: int | None = None  # a hash of the user's objects from before the first input
 
@@ -67,13 +68,8 @@ class Footprint:
         The call's own outputs and the files of libraries are skipped. `is_inheritable` says that later calls of this
         process may depend on the input without opening it.
         """
-        # Replace a link that the call has made with its target, and note whether that target was given as absolute.
         if self.links:
-            for link in self.links.keys() & {*_with_parents(path)}:  # The link may be temporary.
-                path = self.links[link] + path.removeprefix(link)
-                self.absolute.update([path.partition("\0")[0]] if self.links[link] in self.absolute else [])
-                break
-
+            path = self._follow_link(path)
         if path in self.written or not is_data(path, self.directory):
             return
 
@@ -82,12 +78,26 @@ class Footprint:
         if is_inheritable:
             self.inheritable.add((kind, path))
 
+    def _follow_link(self, path: str) -> str:
+        """Return a path with the target in place of a link that the call has made, since the link may be temporary."""
+        links = self.links.keys() & {*_with_parents(path)}
+        if not links:
+            return path
+
+        link = next(iter(links))
+        target = self.links[link]
+        path = target + path.removeprefix(link)
+        if target in self.absolute:
+            self.absolute.add(path.partition("\0")[0])
+        return path
+
     def add_named(self, path: str, is_inheritable: bool = False) -> None:
         """Record a path that code outside Python may use in any way."""
         self.named.add(path)
         self.add(READ, path, is_inheritable)
 
     def write(self, path: str) -> None:
+        """Record an output. Call `on_creation` if the call has looked for this path in vain before."""
         if is_data(path, self.directory):
             was_missed = (None, MISSING) in (self.inputs.get((TESTED, path)), self.inputs.get((READ, path)))
             is_new = path not in self.written
@@ -106,6 +116,7 @@ class Footprint:
             self.on_creation()
 
     def move(self, source: str, target: str) -> None:
+        """Record that a path is renamed, together with the outputs below it."""
         for path in [source, *(path for path in self.written if path.startswith(source + os.sep))]:
             self.write(target + path.removeprefix(source))
         self.ignored.add(source)
@@ -116,37 +127,36 @@ class Footprint:
         Return False if a directory has too many files to record. With `only_unused`, skip a directory if the call is
         known to use a certain file in it.
         """
-        # Take the named paths that were directories when the call first used them.
-        for directory in [path for path in self.named if self.inputs.get((READ, path)) == (None, DIRECTORY)]:
-            if f"{self.directory}/".startswith(os.path.realpath(directory).rstrip("/") + "/"):
-                continue  # A string such as "." or "/" does not mean that the call reads the whole project.
-            if only_unused and any(
-                used_path.startswith(directory + os.sep) for used_path in self.opened | self.written | self.named
-            ):
+        directories = [path for path in self.named if self.inputs.get((READ, path)) == (None, DIRECTORY)]
+        for directory in directories:
+            # A string such as "." or "/" does not mean that the call reads the whole project.
+            contains_project = f"{self.directory}/".startswith(os.path.realpath(directory).rstrip("/") + "/")
+            if contains_project or (only_unused and self._uses_path_in(directory)):
                 continue
 
-            # List the files below the directory, except Penstock's own files in a study.
-            levels = (level for level in os.walk(directory) if not is_of_study(level[0]))
-            all_paths = (os.path.join(parent, name) for parent, _, names in levels for name in names)
-            if len(paths := [*islice(all_paths, TREE_MAX + 1)]) > TREE_MAX:
+            paths = [*islice(_walk_files(directory), TREE_MAX + 1)]
+            if len(paths) > TREE_MAX:
                 return False
-
-            # If files have appeared during the call, the directory is for outputs, and other calls write there too.
-            # The start is moved back by 10 ms, because the times of files are coarse.
-            new_paths = {
-                path for path in paths if (status := status_of(path)) and status.st_mtime_ns > self.started_ns - 10**7
-            }
-            for path in new_paths:
-                self.write(path)
-
-            if directory in self.absolute:
-                self.absolute.update(paths)
-            if not new_paths:
-                # The directory is an input, so record its recursive listing and each of its files.
-                self.add(LISTED, f"{directory}\0**")
-                for path in paths:
-                    self.add_named(path)
+            self._add_directory(directory, paths)
         return True
+
+    def _uses_path_in(self, directory: str) -> bool:
+        return any(path.startswith(directory + os.sep) for path in self.opened | self.written | self.named)
+
+    def _add_directory(self, directory: str, paths: list[str]) -> None:
+        """Record the new files among the `paths` below a directory as outputs. If there are none, all are inputs."""
+        since_ns = self.started_ns - 10**7  # The times of files are coarse, so allow for 10 ms.
+        new_paths = {path for path in paths if (status := status_of(path)) and status.st_mtime_ns > since_ns}
+        for path in new_paths:
+            self.write(path)
+        if directory in self.absolute:
+            self.absolute.update(paths)
+
+        # If files have appeared during the call, the directory is for outputs, and other calls write there too.
+        if not new_paths:
+            self.add(LISTED, f"{directory}\0**")
+            for path in paths:
+                self.add_named(path)
 
     def collect_inputs(self, may_have_written: bool, is_final: bool = True) -> Inputs:
         """Return the inputs and outputs, with their states. Inputs that turn out to be outputs are added to `written`.
@@ -162,15 +172,9 @@ class Footprint:
             elif path in self.written or (kind in (TESTED, MEASURED) and (READ, path) in self.inputs):
                 continue  # The path is an output, or its READ entry says more.
             elif kind != READ or is_unchanged(kind, path, state):
-                # A string that only looked like a path is an input only if it has named a file.
-                is_guess = path in self.guessed and path not in self.opened and (TESTED, path) not in self.inputs
-                if not is_guess or state[1] not in (MISSING, DIRECTORY):  # `state[1]` is the digest.
+                if not self._is_wrong_guess(path, state):
                     inputs[kind, path] = state
-            elif path in self.updated | self.named_by_command or (
-                path in self.named and (state[1] == MISSING or (may_have_written and path not in self.opened))
-            ):
-                # The file has changed, and the call itself may have written it: Python code has opened it for updating,
-                # a command has named it, or C code may have created it or written to it.
+            elif self._may_be_output(path, state, may_have_written):
                 self.written.add(path)
             else:  # The file has changed during the call, so nobody knows which version the call has seen.
                 inputs[kind, path] = UNKNOWN
@@ -182,10 +186,35 @@ class Footprint:
 
         # Leave out logs, and temporary or deleted paths.
         relevant_paths = {*self._drop_ignored(path for _, path in inputs)}
-        return {key: state for key, state in inputs.items() if key[1] in relevant_paths}
+        return {(kind, path): state for (kind, path), state in inputs.items() if path in relevant_paths}
+
+    def _is_wrong_guess(self, path: str, state: State) -> bool:
+        """Return whether a string has only looked like a path, and has not named a file."""
+        _, digest = state
+        is_guess = path in self.guessed and path not in self.opened and (TESTED, path) not in self.inputs
+        return is_guess and digest in (MISSING, DIRECTORY)
+
+    def _may_be_output(self, path: str, first_state: State, may_have_written: bool) -> bool:
+        """Return whether the call itself may have written a file that has changed since the call first used it."""
+        if path in self.updated or path in self.named_by_command:
+            return True
+        if path not in self.named:
+            return False
+
+        # C code may have created the file, or may have written to it.
+        _, first_digest = first_state
+        return first_digest == MISSING or (may_have_written and path not in self.opened)
 
     def _drop_ignored(self, paths: Iterable[str]) -> list[str]:
         return [path for path in paths if not self.ignored or self.ignored.isdisjoint(_with_parents(path))]
+
+
+def _walk_files(directory: str) -> Iterator[str]:
+    """Yield the paths of all files below a directory, except Penstock's own files in a study."""
+    for parent, _, names in os.walk(directory):
+        if not is_of_study(parent):
+            for name in names:
+                yield os.path.join(parent, name)
 
 
 def _with_parents(name: str) -> Iterable[str]:

@@ -1,4 +1,8 @@
-"""Finds the distributions and the compiled code behind the modules that a call uses."""
+"""Finds the distributions and the compiled code behind the modules that a call uses.
+
+A *package* is a top-level module, such as `sklearn`, and a *distribution* is what pip has installed, such as
+`scikit_learn`. A library is *unwatched* if it can open files in compiled code, where no hook sees it.
+"""
 
 import os
 import re
@@ -51,22 +55,34 @@ def libraries_of(names: frozenset[str], module_count: int) -> Inputs:
     pending = [name for package in packages for name in _find_providers(package)]
     inputs = _find_unversioned_files(packages)
 
+    # Follow the dependencies of each distribution, except Penstock's own.
     while pending:
-        # Follow the dependencies of each distribution, except Penstock's own.
-        if (LIBRARY, name := pending.pop()) not in inputs and not name.startswith(_PACKAGE):
-            metadata = _get_distributions()[name]
-            inputs[LIBRARY, name] = (None, read_version(metadata)) if _is_older_than_process(metadata) else UNKNOWN
-            pending += _find_dependencies(name, module_count)
+        name = pending.pop()
+        if (LIBRARY, name) in inputs or name.startswith(_PACKAGE):
+            continue
+        metadata = _get_distributions()[name]
+        if _is_older_than_process(metadata):
+            inputs[LIBRARY, name] = None, read_version(metadata)
+        else:
+            inputs[LIBRARY, name] = UNKNOWN
+        pending += _find_dependencies(name, module_count)
 
-    # `setup` is the shell commands that prepare a cluster's nodes. The submitting program does not see the libraries
-    # that they add, so it cannot compare versions. Record instead that the metadata directory of each one exists.
     if setup_path := os.environ.get(SETUP_PATH):
-        inputs[VARIABLE, SETUP] = None, digest_of_variable(SETUP, os.environ.get(SETUP))
-        for name, metadata in _get_distributions().items():
-            if os.path.dirname(metadata) in setup_path.split(os.pathsep) and (LIBRARY, name) in inputs:
-                del inputs[LIBRARY, name]
-                inputs[TESTED, metadata] = state_of(TESTED, metadata)  # Its name includes the version.
+        _replace_libraries_of_setup(inputs, setup_path.split(os.pathsep))
     return inputs
+
+
+def _replace_libraries_of_setup(inputs: Inputs, directories: list[str]) -> None:
+    """For each library in these directories, record that its metadata directory exists, instead of its version.
+
+    `setup`, the shell commands that prepare a cluster's nodes, has added the directories. The submitting program does
+    not see their libraries, so it cannot compare versions.
+    """
+    inputs[VARIABLE, SETUP] = None, digest_of_variable(SETUP, os.environ.get(SETUP))
+    for name, metadata in _get_distributions().items():
+        if os.path.dirname(metadata) in directories and (LIBRARY, name) in inputs:
+            del inputs[LIBRARY, name]
+            inputs[TESTED, metadata] = state_of(TESTED, metadata)  # Its name includes the version.
 
 
 @lru_cache(maxsize=1_000)
@@ -82,24 +98,31 @@ def find_unwatched_libraries(names: frozenset[str], module_count: int) -> tuple[
     seen = {*_WATCHED}
     pending = [name for package in _third_party_packages(packages) for name in _find_providers(package)]
     while pending:
-        if (name := pending.pop()) not in seen and not name.startswith(_PACKAGE):
-            seen.add(name)
-            unwatched.add(name) if _is_compiled(name) else pending.extend(_find_dependencies(name, module_count))
+        name = pending.pop()
+        if name in seen or name.startswith(_PACKAGE):
+            continue
+        seen.add(name)
+        if _is_compiled(name):
+            unwatched.add(name)
+        else:
+            pending += _find_dependencies(name, module_count)
 
-    # SciPy counts as watched, but `scipy.io` is added once it has been imported.
-    return (*sorted(unwatched), *["scipy.io"] * ("scipy" in packages and "scipy.io" in sys.modules))
+    libraries = sorted(unwatched)
+    if "scipy" in packages and "scipy.io" in sys.modules:  # The rest of SciPy counts as watched.
+        libraries.append("scipy.io")
+    return tuple(libraries)
 
 
 @cache
 def _is_compiled(name: str) -> bool:
-    record_text = read_metadata_file(_get_distributions()[name], "RECORD")
+    """Return whether a distribution has a shared library among its files."""
+    metadata = _get_distributions()[name]
+    if file_list := read_metadata_file(metadata, "RECORD"):
+        return bool(re.search(r"\.(so[.\d]*|dylib),", file_list))
+
     # The packages of a Linux distribution have no such list.
-    directories = (
-        [] if record_text else [Path(_get_distributions()[name]).parent / package for package in _packages_of(name)]
-    )
-    return bool(re.search(r"\.(so[.\d]*|dylib),", record_text)) or any(
-        any(directory.rglob("*.so")) for directory in directories
-    )
+    directories = [Path(metadata).parent / package for package in _packages_of(name)]
+    return any(any(directory.rglob("*.so")) for directory in directories)
 
 
 def _resolve_packages(names: Iterable[str]) -> set[str]:
@@ -125,13 +148,13 @@ def find_compiled_files(directories: Collection[str], has_sources: bool) -> dict
     the program has sent its modules.
     """
     # Find the user's loaded extension modules, and the source modules that are not in the program's snapshot.
-    paths = ((name, attributes_of(module).get("__file__")) for name, module in sys.modules.copy().items())
-    is_replaced_by_path = {
-        path: False
-        for name, path in paths
-        if isinstance(path, str) and name not in modules.frozen
-        if modules.is_own_extension(name, path) or (has_sources and modules.is_own(name, path, ""))
-    }
+    is_replaced_by_path: dict[str, bool] = {}
+    for name, module in sys.modules.copy().items():
+        path = attributes_of(module).get("__file__")
+        if not isinstance(path, str) or name in modules.frozen:
+            continue
+        if modules.is_own_extension(name, path) or (has_sources and modules.is_own(name, path, "")):
+            is_replaced_by_path[path] = False
 
     # Add the shared libraries that this process has open. Linux appends " (deleted)" to a replaced file's path.
     prefixes = tuple(os.path.join(directory, "") for directory in directories if directory != "/")
@@ -144,13 +167,17 @@ def find_compiled_files(directories: Collection[str], has_sources: bool) -> dict
 
 def _find_unversioned_files(packages: set[str]) -> Inputs:
     """Return an input for each loaded file of those packages that have no metadata, and therefore no version."""
-    packages = {package for package in packages if not _find_providers(package)}
+    unversioned = {package for package in packages if not _find_providers(package)}
     inputs = Inputs()
-    if packages:
-        for name, module in sys.modules.copy().items():
-            path = attributes_of(module).get("__file__") if name.partition(".")[0] in packages else None
-            if isinstance(path, str) and "-packages/" in path and os.path.isfile(path):  # site- or dist-packages
-                inputs[READ, path] = state_of(READ, path) if _is_older_than_process(path) else UNKNOWN
+    if not unversioned:
+        return inputs
+
+    for name, module in sys.modules.copy().items():
+        if name.partition(".")[0] not in unversioned:
+            continue
+        path = attributes_of(module).get("__file__")
+        if isinstance(path, str) and "-packages/" in path and os.path.isfile(path):  # site- or dist-packages
+            inputs[READ, path] = state_of(READ, path) if _is_older_than_process(path) else UNKNOWN
     return inputs
 
 
@@ -172,18 +199,20 @@ def _get_distributions() -> dict[str, str]:
 @cache
 def _find_providers(package: str) -> list[str]:
     """Return the distributions that contain a top-level module."""
-    if canonicalize_name(package) in _get_distributions() and package in _packages_of(canonicalize_name(package)):
-        return [canonicalize_name(package)]
+    namesake = canonicalize_name(package)
+    if namesake in _get_distributions() and package in _packages_of(namesake):
+        return [namesake]
     return [name for name in _get_distributions() if package in _packages_of(name)]
 
 
 @cache
 def _packages_of(name: str) -> frozenset[str]:
+    """Return the top-level modules of a distribution: those that it declares, or else those in its list of files."""
     metadata = _get_distributions()[name]
-    declared = read_metadata_file(metadata, "top_level.txt").split()
-    packages = declared or re.findall(
-        r"^(\w+)(?:/|(?:\.[\w-]+)?\.(?:py|so),)", read_metadata_file(metadata, "RECORD"), re.MULTILINE
-    )
+    packages = read_metadata_file(metadata, "top_level.txt").split()
+    if not packages:
+        file_list = read_metadata_file(metadata, "RECORD")
+        packages = re.findall(r"^(\w+)(?:/|(?:\.[\w-]+)?\.(?:py|so),)", file_list, re.MULTILINE)
     return frozenset(packages or [name]) - {"__pycache__"}
 
 
@@ -193,17 +222,25 @@ def _find_dependencies(name: str, module_count: int) -> list[str]:
 
     `module_count` is `len(sys.modules)`, which makes the cache expire after an import.
     """
-    dependencies = []
-    packages = _packages_of(name)
-    # Take the installed requirements from the metadata. An optional one (an extra) counts only if it is imported.
-    for required, condition in _REQUIREMENT.findall(read_metadata_file(_get_distributions()[name], "METADATA")):
-        dependency = canonicalize_name(required)
-        if dependency in _get_distributions() and (
-            "extra" not in condition or any(map(sys.modules.get, _packages_of(dependency)))
-        ):
-            dependencies.append(dependency)
+    return [*_find_requirements(name), *_find_imported_distributions(name)]
 
-    # Add the distributions of the modules that are globals in this distribution's loaded modules.
+
+def _find_requirements(name: str) -> list[str]:
+    """Return the installed requirements in a distribution's metadata. An extra counts only if it is imported."""
+    requirements = []
+    for required, condition in _REQUIREMENT.findall(read_metadata_file(_get_distributions()[name], "METADATA")):
+        requirement = canonicalize_name(required)
+        if requirement not in _get_distributions():
+            continue
+        is_extra = "extra" in condition
+        if not is_extra or any(map(sys.modules.get, _packages_of(requirement))):
+            requirements.append(requirement)
+    return requirements
+
+
+def _find_imported_distributions(name: str) -> list[str]:
+    """Return the distributions of the modules that are globals in this distribution's loaded modules."""
+    packages = _packages_of(name)
     namespaces = [
         attributes_of(module)
         for module_name, module in sys.modules.copy().items()
@@ -212,11 +249,5 @@ def _find_dependencies(name: str, module_count: int) -> list[str]:
     imported_modules = {
         value for namespace in namespaces for value in [*namespace.values()] if type(value) is ModuleType
     }
-    return [
-        *dependencies,
-        *(
-            dependency
-            for package in _third_party_packages(module.__name__ for module in imported_modules) - packages
-            for dependency in _find_providers(package)
-        ),
-    ]
+    other_packages = _third_party_packages(module.__name__ for module in imported_modules) - packages
+    return [distribution for package in other_packages for distribution in _find_providers(package)]

@@ -5,7 +5,7 @@ import logging
 import os
 import sys
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from functools import lru_cache
 from types import BuiltinFunctionType, CodeType, FrameType, FunctionType, ModuleType
 from typing import Any, Final
@@ -56,16 +56,8 @@ class Findings:
             self.modules.add(str(attributes_of(value).get("__name__")))
             return ()
 
-        # A function or class is searched if it is the user's and `follows_code` is true. Otherwise, only the closure,
-        # defaults and attributes of a function are searched.
         if cls is FunctionType or cls is BuiltinFunctionType or issubclass(cls, type):
-            self.modules.add(str(value.__module__))
-            is_users_code = _is_users_code(value)
-            if is_users_code and follows_code:
-                return self._visit_function(value) if cls is FunctionType else [*value.__bases__, *vars(value).values()]
-            if is_users_code:
-                self.code.append(value)
-            return _attached_values(value) if cls is FunctionType else ()
+            return self._visit_code(value, follows_code)
 
         # Penstock's objects and loggers are not searched. Only the function of a task is the user's.
         if _is_opaque(cls):
@@ -75,6 +67,22 @@ class Findings:
         if cls.__module__ == "numpy" and cls.__name__ in ("ndarray", "memmap"):
             return self._visit_array(value)
         return [cls, *_referents(value)]
+
+    def _visit_code(self, value: Any, follows_code: bool) -> Iterable[Any]:
+        """Record the module of a function or class, and return the values to search next.
+
+        Only the user's code is followed. Of any other function, the closure, defaults and attributes are searched.
+        """
+        self.modules.add(str(value.__module__))
+        is_function = type(value) is FunctionType
+        if _is_users_code(value):
+            if not follows_code:
+                self.code.append(value)
+            elif is_function:
+                return self._visit_function(value)
+            else:
+                return [*value.__bases__, *vars(value).values()]
+        return _attached_values(value) if is_function else ()
 
     def _visit_array(self, array: Any) -> list[Any]:
         """Record the file that a NumPy array can write to, and return the array's class, file name and strings."""
@@ -102,16 +110,13 @@ class Findings:
         yield from (constant for code in codes for constant in code.co_consts if type(constant) is not CodeType)
 
         # Look up each name in the function's globals, and in the user's modules that it imports.
-        namespaces = [
-            function.__globals__,
-            *filter(is_user_namespace, map(attributes_of, map(sys.modules.get, imported))),
-        ]
+        imported_namespaces = map(attributes_of, map(sys.modules.get, imported))
+        namespaces = [function.__globals__, *filter(is_user_namespace, imported_namespaces)]
         for namespace in namespaces:  # The loop appends the user's modules whose attributes the code may read.
             for value in [resolve_global(namespace, name) for name in names if name in namespace]:
                 yield value
-                if is_user_namespace(attributes := attributes_of(value)) and all(
-                    attributes is not listed for listed in namespaces
-                ):
+                attributes = attributes_of(value)  # They are empty unless the value is a module.
+                if is_user_namespace(attributes) and not any(attributes is listed for listed in namespaces):
                     namespaces.append(attributes)
 
 
@@ -127,24 +132,29 @@ def hash_user_state() -> int:
 
     while pending and len(seen) < OBJECTS_MAX:
         value = pending.popleft()
-        if (cls := type(value)) in _LEAVES or id(value) in seen or issubclass(cls, ModuleType) or _is_opaque(cls):
+        cls = type(value)
+        if cls in _LEAVES or id(value) in seen or issubclass(cls, ModuleType) or _is_opaque(cls):
             continue
         seen.add(id(value))
 
         if cls in _CONTAINERS and len(value) > OBJECTS_MAX:
             parts.append(len(value))  # For a huge container, only a change of its length is noticed.
-        elif not issubclass(cls, type) or _is_users_code(value):  # The classes of libraries are skipped.
-            get_children: Callable[[Any], list[Any]]
-            if cls is FunctionType:
-                get_children = _attached_values
-            elif cls in _CONTAINERS:
-                get_children = gc.get_referents
-            else:
-                get_children = _referents
-            children = _class_members(value) if issubclass(cls, type) else get_children(value)
-            parts.append(hash((*map(id, children),)))
-            # Search the children too, unless all of them are plain values such as numbers and strings.
-            pending += () if _LEAVES.issuperset(map(type, children)) else children
+            continue
+        if issubclass(cls, type) and not _is_users_code(value):  # The classes of libraries are skipped.
+            continue
+
+        if issubclass(cls, type):
+            children = _class_members(value)
+        elif cls is FunctionType:
+            children = _attached_values(value)
+        elif cls in _CONTAINERS:
+            children = gc.get_referents(value)
+        else:
+            children = _referents(value)
+
+        parts.append(hash((*map(id, children),)))
+        if not _LEAVES.issuperset(map(type, children)):  # Numbers and strings lead to nothing further.
+            pending += children
     return hash((*parts,))
 
 

@@ -82,7 +82,9 @@ class Observer:
         self.searched: set[str] = set()  # the names that `ctypes` has loaded without a directory
         self._get_footprints = footprints
         # The program's values cover what a module reads on import, but only as the first MPI rank sees it.
-        self._origins = (Origin.CALL, Origin.KEPT, *[Origin.IMPORT] * is_on_ranks())
+        self._origins = [Origin.CALL, Origin.KEPT]
+        if is_on_ranks():
+            self._origins.append(Origin.IMPORT)
         # For each variable that a call has set, its new value and its original value.
         self._assignments: dict[str, tuple[str | None, str | None]] = {}
         self._copying: tuple[int, int] | None = None  # the frame and instruction that copy the whole environment
@@ -95,13 +97,14 @@ class Observer:
         )
         self._watch_variables()
 
-        # Libraries that open files in C, such as h5py, pyarrow and polars, prepare the name with one of the last two.
-        watchers = {os.stat: self._on_stat, os.lstat: self._on_stat, os.readlink: self._on_readlink}
-        more_watchers: Any = {os.access: functools.partial(self._on_stat, kind=ALLOWED), os.scandir: self._on_stat}
         _install_watchers(
             {
-                **watchers,
-                **more_watchers,
+                os.stat: self._on_stat,
+                os.lstat: self._on_stat,
+                os.readlink: self._on_readlink,
+                os.access: functools.partial(self._on_stat, kind=ALLOWED),
+                os.scandir: self._on_stat,
+                # Libraries that open files in C, such as h5py, pyarrow and polars, prepare the name with one of these.
                 os.fsencode: self._on_path_prepared,
                 os.path.expanduser: self._on_path_prepared,
             }
@@ -160,8 +163,10 @@ class Observer:
             if not has_dir_fd:
                 self._ignore_path(event_args[0])
         elif "glob" in event or event in ("os.listdir", "os.scandir"):
-            # The wrapper of `os.scandir` acts for its caller.
-            self._on_listing((frame.f_globals is globals() and frame.f_back) or frame, event, event_args)
+            is_in_wrapper = frame.f_globals is globals()  # The wrapper of `os.scandir` acts for its caller.
+            if is_in_wrapper and frame.f_back is not None:
+                frame = frame.f_back
+            self._on_listing(frame, event, event_args)
         else:
             self._on_action(frame, event, event_args)
 
@@ -209,17 +214,10 @@ class Observer:
 
     def _on_listing(self, frame: FrameType, event: str, event_args: tuple[Any, ...]) -> None:
         """Record that a directory is listed, together with the glob pattern that selects the entries."""
-        if event == "glob.glob/2":  # The arguments are pathname, recursive, root_dir and dir_fd.
-            directory = event_args[2]
-            pattern = os.fsdecode(event_args[0]).rstrip("/")
-            if event_args[3] is not None:
-                directory = os.path.join(os.path.realpath(f"/dev/fd/{event_args[3]}"), os.fsdecode(directory or ""))
-        elif "glob" in event:  # This is `Path.glob` or `Path.rglob`, whose arguments are the path and the pattern.
-            directory = event_args[0]
-            pattern = ("**/" if event.endswith("rglob") else "") + os.fspath(event_args[1]).rstrip("/")
-            # Patterns are checked with their case later, so widen this pattern to match all names.
-            if frame.f_locals.get("case_sensitive") is False:
-                pattern = "/".join(part if part in ("**", ".", "..") else "*" for part in pattern.split("/"))
+        if event == "glob.glob/2":
+            directory, pattern = _parse_glob_event(event_args)
+        elif "glob" in event:
+            directory, pattern = _parse_path_glob_event(frame, event, event_args)
         elif _is_globbing(frame):  # The pattern that causes this listing has been recorded already.
             return
         else:
@@ -250,7 +248,8 @@ class Observer:
         """Record the variables and files that a subprocess may use."""
         # No hook sees what a subprocess reads and writes, so its inputs are guessed from its command line and scripts.
         # `tested_paths` are the places where a new library would take effect.
-        footprint.hides_reads = footprint.may_write = True
+        footprint.hides_reads = True
+        footprint.may_write = True
         names, tested_paths, variables = find_command_inputs(event, event_args)
         self._record_variables(frame, [IN_SUBPROCESS, *variables])
 
@@ -265,10 +264,16 @@ class Observer:
                 footprint.named_by_command.add(path)
 
     def _on_stat(self, frame: FrameType, name: Any, kind: int = MEASURED) -> None:
+        """Record that a path is examined. Unless the user's code gets the details, only its existence counts."""
         if _is_globbing(frame):
             return
-        caller = frame.f_back if frame.f_code.co_name in ("stat", "lstat", "getsize", "getmtime") else frame
-        kind = kind if caller is not None and is_user_namespace(caller.f_globals) else TESTED
+
+        # These functions of `pathlib` and `os.path` pass the details on to their callers.
+        is_passed_on = frame.f_code.co_name in ("stat", "lstat", "getsize", "getmtime")
+        caller = frame.f_back if is_passed_on else frame
+        if caller is None or not is_user_namespace(caller.f_globals):
+            kind = TESTED
+
         for footprint, is_inheritable in self._find_footprints(frame):
             footprint.add(kind, resolve_path(footprint, name), is_inheritable)
 
@@ -310,9 +315,8 @@ class Observer:
         original_class = type(os.environ)
 
         def __getitem__(self: Any, name: Any) -> str:
-            _call_handler(
-                observer._on_variable_read, sys._getframe(1), os.fsdecode(name) if type(name) is bytes else name
-            )
+            decoded_name = os.fsdecode(name) if type(name) is bytes else name
+            _call_handler(observer._on_variable_read, sys._getframe(1), decoded_name)
             return original_class.__getitem__(self, name)
 
         def __iter__(self: Any) -> Iterator[str]:
@@ -332,27 +336,22 @@ class Observer:
             if name is not None and frame.f_code.co_name not in _GETTERS:
                 return
             frame = frame.f_back
-        # Ignore the reads of libraries, and the single reads of a copy that has been recorded as a whole.
-        if not is_user_namespace(frame.f_globals) or (name is not None and self._copying == (id(frame), frame.f_lasti)):
+        if not is_user_namespace(frame.f_globals):
             return
 
-        names = [name]
+        instruction = id(frame), frame.f_lasti
         if name is None:
-            self._copying = id(frame), frame.f_lasti
-            # Take the candidates from the constants of the code and from the globals that it names.
-            constants = [constant for code in codes_in(frame.f_code) for constant in code.co_consts]
-            constants += map(frame.f_globals.get, frame.f_code.co_names)
-            names = [
-                os.fsdecode(constant) for constant in constants if type(constant) in (str, bytes) and constant.isupper()
-            ]
-            names += [f"{prefix}*" for prefix in names if prefix]
-        self._record_variables(frame, names)
+            self._copying = instruction
+            self._record_variables(frame, _guess_variables(frame))
+        elif instruction != self._copying:  # The single reads of a copy have been recorded as a whole.
+            self._record_variables(frame, [name])
 
     def _record_variables(self, frame: FrameType, names: Sequence[str | None]) -> None:
         for key, state in self.describe_variables(names).items():
             for footprint, is_inheritable in self._find_footprints(frame):
                 footprint.inputs.setdefault(key, state)
-                footprint.inheritable.update([key] if is_inheritable else [])
+                if is_inheritable:
+                    footprint.inheritable.add(key)
 
     def describe_variables(self, names: Sequence[str | None]) -> Inputs:
         """Return the inputs for some variables, as the program would see them.
@@ -367,44 +366,79 @@ class Observer:
         if any(_JOB_SIZE_VARIABLES.match(str(name)) for name in names):
             inputs[VARIABLE, JOB_SIZE] = None, MISSING
 
-        if stable_names:
-            # SETUP, which holds the `setup` commands, is recorded along with any other variable.
-            for name in [SETUP, *stable_names]:
-                digest = digest_of_variable(name, self._get_original_value(name))
-                # OF_SETUP has the digests of the variables that `setup` has set. The program lacks them, so record no
-                # value.
-                if digest.hex() in (self._get_original_value(OF_SETUP) or ""):
-                    inputs[VARIABLE, FROM_SETUP + name] = None, MISSING
-                    continue
+        if not stable_names:
+            return inputs
 
-                # Search for programs and libraries in the paths from before `setup`, which are the program's paths.
-                if name.startswith(IN_PATH):
-                    path = self._get_original_value(PATH_BEFORE) or self._get_original_value("PATH")
-                    digest = digest_of_program(name.removeprefix(IN_PATH), path)
-                elif name.startswith(IN_LIBRARY_PATH):
-                    path = self._get_original_value(
-                        LIBRARY_PATH_BEFORE if self._get_original_value(SETUP) else LIBRARY_PATH
-                    )
-                    digest = digest_of_text(find_library_file(name.removeprefix(IN_LIBRARY_PATH), path or ""))
-                elif name.endswith("*"):
-                    digest = digest_of_variables(
-                        name[:-1],
-                        {
-                            variable: self._get_original_value(variable)
-                            for variable in {*os.environ, *self._assignments}
-                        },
-                    )
-                inputs[VARIABLE, name] = None, digest
+        # SETUP, which holds the `setup` commands, is recorded along with any other variable.
+        for name in [SETUP, *stable_names]:
+            value_digest = digest_of_variable(name, self._get_original_value(name))
+            digests_of_setup = self._get_original_value(OF_SETUP) or ""  # of the variables that `setup` has set
+            if value_digest.hex() in digests_of_setup:  # The program lacks this variable, so record no value.
+                inputs[VARIABLE, FROM_SETUP + name] = None, MISSING
+            elif (special_digest := self._digest_special_variable(name)) is not None:
+                inputs[VARIABLE, name] = None, special_digest
+            else:
+                inputs[VARIABLE, name] = None, value_digest
         return inputs
+
+    def _digest_special_variable(self, name: str) -> bytes | None:
+        """Return the digest for a name that stands for a program, a library or a prefix, or None for any other name.
+
+        Programs and libraries are searched in the paths from before `setup`, which the submitting program has too.
+        """
+        if name.startswith(IN_PATH):
+            path = self._get_original_value(PATH_BEFORE) or self._get_original_value("PATH")
+            return digest_of_program(name.removeprefix(IN_PATH), path)
+
+        if name.startswith(IN_LIBRARY_PATH):
+            path_variable = LIBRARY_PATH_BEFORE if self._get_original_value(SETUP) else LIBRARY_PATH
+            path = self._get_original_value(path_variable)
+            return digest_of_text(find_library_file(name.removeprefix(IN_LIBRARY_PATH), path or ""))
+
+        if name.endswith("*"):
+            values = {variable: self._get_original_value(variable) for variable in {*os.environ, *self._assignments}}
+            return digest_of_variables(name.removesuffix("*"), values)
+        return None
 
     def _get_original_value(self, name: str) -> str | None:
         """Return the value that a variable would have if no call had set it."""
         value = None
         with suppress(KeyError):
             value = self._read_variable(name)
-        return (
-            self._assignments[name][1] if name in self._assignments and self._assignments[name][0] == value else value
-        )
+
+        if name in self._assignments:
+            assigned_value, original_value = self._assignments[name]
+            if assigned_value == value:
+                return original_value
+        return value
+
+
+def _guess_variables(frame: FrameType) -> list[str]:
+    """Return the uppercase strings in a frame's code and in the globals that it names, as names and as prefixes."""
+    values = [constant for code in codes_in(frame.f_code) for constant in code.co_consts]
+    values += map(frame.f_globals.get, frame.f_code.co_names)
+    names = [os.fsdecode(value) for value in values if type(value) in (str, bytes) and value.isupper()]
+    return names + [f"{name}*" for name in names]
+
+
+def _parse_glob_event(event_args: tuple[Any, ...]) -> tuple[Any, str]:
+    """Return the directory, which may be None, and the pattern of a call of `glob.glob`."""
+    pathname, _recursive, directory, descriptor = event_args[:4]
+    pattern = os.fsdecode(pathname).rstrip("/")
+    if descriptor is not None:
+        directory = os.path.join(os.path.realpath(f"/dev/fd/{descriptor}"), os.fsdecode(directory or ""))
+    return directory, pattern
+
+
+def _parse_path_glob_event(frame: FrameType, event: str, event_args: tuple[Any, ...]) -> tuple[Any, str]:
+    """Return the directory and the pattern of the call of `Path.glob` or `Path.rglob` that runs in `frame`."""
+    directory, pathname = event_args[:2]
+    prefix = "**/" if event.endswith("rglob") else ""
+    pattern = prefix + os.fspath(pathname).rstrip("/")
+    # Patterns are checked with their case later, so widen this pattern to match all names.
+    if frame.f_locals.get("case_sensitive") is False:
+        pattern = "/".join(part if part in ("**", ".", "..") else "*" for part in pattern.split("/"))
+    return directory, pattern
 
 
 def _call_handler(handler: Callable[..., None], frame: FrameType | None, *args: Any) -> None:
@@ -422,20 +456,25 @@ def _call_handler(handler: Callable[..., None], frame: FrameType | None, *args: 
 def resolve_path(footprint: Footprint, name: Any) -> str:
     """Return the absolute path for a name that a call uses. Parts with ".." stay, because of symbolic links."""
     name = os.fsdecode(name)
-    path = name if os.path.isabs(name) else os.path.join(os.getcwd(), name)
-    path = path if ".." in path else os.path.normpath(path)
-    if os.path.isabs(name):
+    is_absolute = os.path.isabs(name)
+    path = name if is_absolute else os.path.join(os.getcwd(), name)
+    if ".." not in path:
+        path = os.path.normpath(path)
+
+    if is_absolute:
         footprint.absolute.add(path)
     return path
 
 
 def _record_link(footprint: Footprint, event: str, event_args: tuple[Any, ...], is_inheritable: bool) -> None:
     """Record a new hard or symbolic link as an output, and its target as an input."""
-    link = resolve_path(footprint, event_args[1])
+    target_name, link_name = event_args[:2]
+    link = resolve_path(footprint, link_name)
     footprint.write(link)
 
+    # The target of a symbolic link is relative to the link's directory.
     start = os.path.dirname(link) if event == "os.symlink" else ""
-    target = resolve_path(footprint, os.path.join(start, os.fsdecode(event_args[0])))
+    target = resolve_path(footprint, os.path.join(start, os.fsdecode(target_name)))
     footprint.add_named(target, is_inheritable)  # A subprocess may read it through the link.
     footprint.links[link] = target
 
@@ -456,14 +495,10 @@ def _find_hdf5_links(name: str) -> list[str]:
     """Return the files behind the external links and virtual datasets near the start of an HDF5 file."""
     with suppress(OSError), open(name, "rb", buffering=0) as file:
         # Instead of parsing the format, look for null-terminated strings that name existing files next to this file.
-        strings = (
-            string
-            for string in file.read(HDF5_BYTES).split(b"\0")
-            if string.endswith((b".h5", b".hdf5", b".hdf", b".nxs"))
-        )
-        return [
-            *filter(os.path.isfile, (os.path.join(os.path.dirname(name), os.fsdecode(string)) for string in strings))
-        ]
+        strings = file.read(HDF5_BYTES).split(b"\0")
+        names = [os.fsdecode(string) for string in strings if string.endswith((b".h5", b".hdf5", b".hdf", b".nxs"))]
+        paths = (os.path.join(os.path.dirname(name), linked_name) for linked_name in names)
+        return [*filter(os.path.isfile, paths)]
     return []
 
 
@@ -472,19 +507,29 @@ def _make_listing_name(footprint: Footprint, directory: Any, pattern: str) -> st
 
     The leading directories of `pattern` that have no wildcards are moved into the directory.
     """
-    fixed = re.split(r"[*?[]", pattern)[0].rpartition("/")
-    start = os.path.join(os.fsdecode(directory), fixed[0] + fixed[1])
-    return f"{resolve_path(footprint, start)}\0{pattern.removeprefix(fixed[0] + fixed[1])}"
+    before_wildcard = re.split(r"[*?[]", pattern)[0]
+    parents, slash, _ = before_wildcard.rpartition("/")
+    fixed_prefix = parents + slash
+
+    start = os.path.join(os.fsdecode(directory), fixed_prefix)
+    return f"{resolve_path(footprint, start)}\0{pattern.removeprefix(fixed_prefix)}"
 
 
 def _is_globbing(frame: FrameType | None) -> bool:
     """Return whether the code in a frame expands a pattern, which has been recorded as a whole."""
+    # Go outward through the frames of the standard modules that take part in globbing.
     is_in_glob = False
-    while frame is not None and (module := str(frame.f_globals.get("__name__")).partition(".")[0]):
-        if module in ("glob", "pathlib") and frame.f_code.co_name in ("glob", "rglob", "glob0", "glob1"):
-            return frame.f_code.co_name.isalpha()  # The last two raise no event of their own.
-        is_in_glob |= module == "glob"
-        frame = frame.f_back if module in ("glob", "pathlib", "genericpath", "posixpath") else None
+    while frame is not None:
+        module = str(frame.f_globals.get("__name__")).partition(".")[0]
+        if module not in ("glob", "pathlib", "genericpath", "posixpath"):
+            break
+
+        function = frame.f_code.co_name
+        if module in ("glob", "pathlib") and function in ("glob", "rglob", "glob0", "glob1"):
+            return function in ("glob", "rglob")  # The other two raise no event of their own.
+        if module == "glob":
+            is_in_glob = True
+        frame = frame.f_back
     return is_in_glob
 
 
@@ -517,11 +562,12 @@ def _wrap_function(function: Callable[..., Any], watcher: Callable[[FrameType, A
         """Report the path, unless it depends on a file descriptor or Penstock is the caller, and call the function."""
         frame = sys._getframe(0).f_back
         if is_scandir:  # The listing itself raises an event.
-            is_user_call = (
-                frame is not None and is_user_namespace(frame.f_globals) and not (args and isinstance(args[0], int))
-            )
+            is_descriptor = args and isinstance(args[0], int)
+            is_user_call = frame is not None and is_user_namespace(frame.f_globals)
             entries = function(*args, **kwargs)
-            return Entries(entries, functools.partial(_call_handler, watcher)) if is_user_call else entries
+            if is_user_call and not is_descriptor:
+                return Entries(entries, functools.partial(_call_handler, watcher))
+            return entries
 
         is_path = args and isinstance(args[0], str | bytes | os.PathLike) and kwargs.get("dir_fd") is None
         if is_path and frame is not None and not str(frame.f_globals.get("__name__")).startswith(_PACKAGE_PREFIX):

@@ -57,7 +57,8 @@ def is_user_namespace(namespace: dict[str, Any]) -> bool:
     if name == "__main__":
         return f"{_PACKAGE}." not in str(namespace.get("__package__"))
     package = name.partition(".")[0]
-    return isinstance(path, str) and is_own(name, path, package if package in task_packages else "")
+    task_package = package if package in task_packages else ""
+    return isinstance(path, str) and is_own(name, path, task_package)
 
 
 def origin_of(frame: FrameType | None) -> Origin:
@@ -66,10 +67,9 @@ def origin_of(frame: FrameType | None) -> Origin:
     The search goes outward, up to the module of Penstock that has called the user's function. The result is NOBODY if
     the import system, Penstock or an ignored module is found before any of the user's code.
     """
-    # `has_user` says that one of the frames so far is the user's code. `is_importing` says that the outermost of these
-    # frames was run by an import, and not by other code of the user. `is_cached` says that one of the frames runs only
-    # once for many calls, as an import or a cached function does.
-    has_user = is_cached = is_importing = False
+    has_user = False  # One of the frames so far is the user's code.
+    is_importing = False  # The outermost of the user's frames was run by an import, and not by other code of the user.
+    is_cached = False  # One of the frames runs only once for many calls, as an import or a cached function does.
     while frame is not None:
         namespace = frame.f_globals
         function = frame.f_code.co_name
@@ -90,8 +90,9 @@ def origin_of(frame: FrameType | None) -> Origin:
         elif not has_user and (module in _IGNORED_MODULES or function in _IGNORED_FUNCTIONS):
             return Origin.NOBODY
 
-        # The function is cached if the global with its name is an `lru_cache` wrapper.
-        is_cached |= type(namespace.get(function)).__name__ == "_lru_cache_wrapper" or module == "linecache"
+        has_lru_cache = type(namespace.get(function)).__name__ == "_lru_cache_wrapper"
+        if has_lru_cache or module == "linecache":
+            is_cached = True
         frame = frame.f_back
 
     if is_importing:

@@ -2,6 +2,9 @@
 
 A record follows a pickled result as a trailer, which `pickle.loads` ignores. For other results and for checkpoints, it
 is a saved value of the job.
+
+Each *input* has a kind, a name and a *state*, which is a pair of a *stamp* and a digest. A stamp has a file's size,
+times and inode, and shows without reading the file that it is unchanged.
 """
 
 import glob
@@ -23,7 +26,8 @@ import msgpack
 from ...sources.own_files import is_of_study
 from ..code.variables import LIBRARY_PATH, MISSING, digest_of_text
 
-# The kinds of inputs. The name of a LISTED input is a directory, a null character, and a glob pattern.
+# The kinds of inputs. For TESTED, the call has only asked whether a path exists. For MEASURED it has used `stat`, and
+# for ALLOWED `os.access`. The name of a LISTED input is a directory, a null character and a glob pattern.
 READ, WRITTEN, TESTED, MEASURED, LISTED, VARIABLE, LIBRARY, LINK, ALLOWED = range(9)
 DIRECTORY = b"directory"
 FILE = b"file"
@@ -113,37 +117,50 @@ def state_of(kind: int, name: str, hashes: bool = True) -> State:
     A constant such as MISSING or DIRECTORY may take the place of the digest. Only a regular file that is read or
     written gets a stamp. Without `hashes`, its digest is left empty, unless the file is small and was just written.
     """
-    # A listing is described by the matching names, a link by its target, and a test of access by four permissions.
     if kind == LISTED:
-        directory, _, pattern = name.partition("\0")
-        matches = glob.glob(pattern, root_dir=directory, recursive=True, include_hidden=True)
-        names = (
-            match for match in matches if "__pycache__" not in match and not is_of_study(os.path.join(directory, match))
-        )
-        return None, digest_of_text("\0".join(sorted(names)))
+        return None, _digest_listing(name)
     if kind == LINK:
-        return None, digest_of_text(os.readlink(name)) if os.path.islink(name) else MISSING
+        if not os.path.islink(name):
+            return None, MISSING
+        return None, digest_of_text(os.readlink(name))
     if kind == ALLOWED:
         return None, bytes(os.access(name, mode) for mode in (os.F_OK, os.R_OK, os.W_OK, os.X_OK))
 
+    status = status_of(name)
     # SQLite creates an empty write-ahead log even for a reader.
-    if (status := status_of(name)) is None or (name.endswith("-wal") and not status.st_size):
+    if status is None or (name.endswith("-wal") and not status.st_size):
         return None, MISSING
     if stat.S_ISDIR(status.st_mode):
         return None, DIRECTORY
-    # TESTED means that the call has only asked whether the path exists, and MEASURED that it has used `stat`.
     if kind == TESTED or not stat.S_ISREG(status.st_mode):
         return None, FILE
     if kind == MEASURED:
         return None, digest_of_text(f"{status.st_size} {status.st_mtime_ns}")
+    return _state_of_contents(name, status, hashes)
 
-    # A file that was just written could change again without a new stamp. `__wrapped__` bypasses the cache.
+
+def _digest_listing(name: str) -> bytes:
+    """Return the digest of the names that match a listing's pattern, except the files of Python and of studies."""
+    directory, _, pattern = name.partition("\0")
+    matches = glob.glob(pattern, root_dir=directory, recursive=True, include_hidden=True)
+    names = (
+        match for match in matches if "__pycache__" not in match and not is_of_study(os.path.join(directory, match))
+    )
+    return digest_of_text("\0".join(sorted(names)))
+
+
+def _state_of_contents(path: str, status: os.stat_result, hashes: bool) -> State:
+    """Return the state of a regular file that is read or written. `hashes` is as for `state_of`."""
+    stamp = stamp_in(status)
+    # A file that was just written could change again without a new stamp.
     if wait_s := time_to_settle_s(status):
         if status.st_size < SMALL_BYTES:  # Reading it again at each check is cheaper than waiting.
-            return None, _digest_of_file.__wrapped__(name, stamp_in(status))
+            return None, _digest_of_file.__wrapped__(path, stamp)  # `__wrapped__` bypasses the cache.
         time.sleep(wait_s)
-    is_hashed = hashes and status.st_size <= HASHED_BYTES
-    return stamp_in(status), _digest_of_file(name, stamp_in(status)) if is_hashed else b""
+
+    if hashes and status.st_size <= HASHED_BYTES:
+        return stamp, _digest_of_file(path, stamp)
+    return stamp, b""
 
 
 def state_of_mapped(path: str) -> object:
@@ -157,25 +174,35 @@ def is_unchanged(kind: int, name: str, state: State) -> bool:
     """Return whether a file or a listing still has this state."""
     stamp, digest = state
     if stamp is not None:
-        if (status := status_of(name)) is None or status.st_size != stamp[0]:
+        size = stamp[0]
+        status = status_of(name)
+        if status is None or status.st_size != size:
             return False
         if stamp_in(status) == stamp:
             return True
-    return bool(digest) and state_of(kind, name)[1] == digest
+
+    if not digest:
+        return False
+    _, present_digest = state_of(kind, name)
+    return present_digest == digest
 
 
 @lru_cache(maxsize=20_000)
 def _digest_of_file(path: str, stamp: Stamp) -> bytes:
+    size = stamp[0]
     try:
         with open(path, "rb", buffering=0) as file:
-            return (sha256(file.read()) if stamp[0] < SMALL_BYTES else file_digest(file, "sha256")).digest()[:16]
+            file_hash = sha256(file.read()) if size < SMALL_BYTES else file_digest(file, "sha256")
+            return file_hash.digest()[:16]
     except OSError:
         return UNREADABLE
 
 
 def digest_of_variables(prefix: str, variables: Mapping[str, str | None]) -> bytes:
     """Return the digest for an input such as "SIM_*", which stands for all variables with a prefix."""
-    matches = sorted(item for item in variables.items() if item[0].startswith(prefix) and item[1] is not None)
+    matches = sorted(
+        (name, value) for name, value in variables.items() if name.startswith(prefix) and value is not None
+    )
     return digest_of_text(ascii(matches))
 
 
@@ -183,11 +210,9 @@ def digest_of_program(name: str, path: str | None) -> bytes:
     """Return the digest of the place where `path` has a program. All standard places count as the same."""
     program_path = shutil.which(name, path=path)
     standard_directories = "/bin/", "/sbin/", "/usr/bin/", "/usr/sbin/", f"{sys.prefix}/bin/"
-    return (
-        FILE
-        if program_path is None or program_path.startswith(standard_directories)
-        else digest_of_text(os.path.realpath(program_path))
-    )
+    if program_path is None or program_path.startswith(standard_directories):
+        return FILE
+    return digest_of_text(os.path.realpath(program_path))
 
 
 def find_library_file(name: str, entries: str | None = None) -> str:
@@ -197,11 +222,10 @@ def find_library_file(name: str, entries: str | None = None) -> str:
     """
     if entries is None:
         entries = os.environ.get(LIBRARY_PATH, "")
-    paths = (
-        os.path.abspath(os.path.join(directory, name))
-        for directory in entries.split(os.pathsep)
-        if entries and "/" not in name
-    )
+    if not entries or "/" in name:
+        return ""
+
+    paths = (os.path.abspath(os.path.join(directory, name)) for directory in entries.split(os.pathsep))
     return next(filter(os.path.isfile, paths), "")
 
 
@@ -224,8 +248,11 @@ def find_distributions() -> dict[str, str]:
 
 def read_version(metadata: str) -> bytes:
     """Return the version of the distribution with this metadata directory, and its commit if it came from Git."""
-    commit = re.search(r'"commit_id": *"(\w+)"', read_metadata_file(metadata, "direct_url.json"))
-    return os.fsencode(os.path.basename(metadata).rpartition(".")[0].partition("-")[2] + f" {commit and commit[1]}")
+    match = re.search(r'"commit_id": *"(\w+)"', read_metadata_file(metadata, "direct_url.json"))
+    commit = match[1] if match else None
+    stem = os.path.basename(metadata).rpartition(".")[0]  # such as "numpy-2.0.1"
+    _, _, version = stem.partition("-")
+    return os.fsencode(f"{version} {commit}")
 
 
 def read_metadata_file(metadata: str, name: str) -> str:

@@ -17,7 +17,7 @@ from collections.abc import Iterable, Sequence
 from contextvars import ContextVar
 from functools import lru_cache
 from itertools import islice
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from ...common.system import system
 from ...protocol.reuse import DECLARES_FILES, VERSIONED
@@ -41,6 +41,7 @@ from .record import (
     VARIABLE,
     WRITTEN,
     Record,
+    State,
     find_library_file,
     is_unchanged,
     state_of,
@@ -75,6 +76,14 @@ class Recording:
         self.key = key
 
 
+class _FunctionFindings(NamedTuple):
+    """The modules, the strings and the memory-mapped files that the functions of a call refer to."""
+
+    modules: frozenset[str]
+    strings: set[str]
+    mapped: frozenset[str]
+
+
 _current: ContextVar[Recording | None] = ContextVar("penstock-recording", default=None)
 
 
@@ -99,7 +108,7 @@ class Recorder:
         self._is_spoiled = False  # true once a file in `_argument_inputs` was seen in two different states
         self._compiled: Inputs = {}  # the user's loaded code that no fingerprint covers, such as shared libraries
         self._scanned_counts = 0, 0  # the numbers of modules and of loaded libraries at the last `_scan_compiled`
-        self._functions: dict[str, tuple[frozenset[str], set[str], frozenset[str]]] = {}  # from `Findings`, by key
+        self._functions: dict[str, _FunctionFindings] = {}  # by the key of a recording
         self._cached_records: dict[object, bytes] = {}  # the records of calls that use nothing new
         self._constants: dict[str, tuple[float, list[str]]] = {}  # until when these strings name files, by key
         self._mapped: dict[str, object] = {}  # the first state of each file that a global maps for writing
@@ -126,12 +135,7 @@ class Recorder:
         """
         # What was used while the call was loaded belongs to the initializer, so all later calls inherit it.
         if recording.footprint is not None:
-            outputs = (*recording.footprint.written, *recording.footprint.appended)
-            self._shared_outputs += (
-                _filter_open_files(path for path in outputs if not path.endswith(".log")) if outputs else ()
-            )
-            recording.footprint.inheritable.update(recording.footprint.inputs)
-            self._inherit(recording.footprint)
+            self._inherit_from_initializer(recording.footprint)
             recording.footprint = None
 
         # Later calls also inherit what was used since the last recorded call, such as by start hooks.
@@ -139,25 +143,14 @@ class Recorder:
             self._between = None
             self._inherit(between)
 
-        # Search the functions once per key for the modules, strings and memory-mapped files that they use.
-        if (cached := self._functions.get(recording.key)) is None:
-            if len(self._functions) >= CACHED_MAX:
-                self._functions = {}
-                self._constants = {}
-            findings = Findings(functions, follows_code=True)
-            cached = self._functions[recording.key] = (
-                frozenset(findings.modules),
-                findings.strings,
-                frozenset(findings.mapped),
-            )
+        cached = self._functions.get(recording.key) or self._search_functions(recording.key, functions)
         modules, recording.strings, recording.mapped = cached
 
         # Unless all arguments are numbers, add their modules, and the files that their strings name.
         if not NUMBERS.issuperset(map(type, arguments)):
             argument_findings = Findings(arguments, follows_code=False)
-            modules = modules.union(
-                argument_findings.modules, Findings(argument_findings.code, follows_code=True).modules
-            )
+            code_findings = Findings(argument_findings.code, follows_code=True)
+            modules = modules.union(argument_findings.modules, code_findings.modules)
             self._add_named_files(recording, argument_findings.strings, are_arguments=True)
 
         recording.started_s = time.perf_counter()
@@ -171,6 +164,24 @@ class Recorder:
         if self._compiled or find_unwatched_libraries(modules, len(sys.modules)):
             self._add_constant_files(recording)
 
+    def _inherit_from_initializer(self, footprint: Footprint) -> None:
+        """Let all later calls inherit the initializer's inputs, and remember the outputs that it has left open."""
+        if outputs := (*footprint.written, *footprint.appended):
+            self._shared_outputs += _filter_open_files(path for path in outputs if not path.endswith(".log"))
+        footprint.inheritable.update(footprint.inputs)
+        self._inherit(footprint)
+
+    def _search_functions(self, key: str, functions: Sequence[Any]) -> _FunctionFindings:
+        """Search the functions of a call, and cache the result for the other calls with the same key."""
+        if len(self._functions) >= CACHED_MAX:
+            self._functions = {}
+            self._constants = {}
+
+        findings = Findings(functions, follows_code=True)
+        result = _FunctionFindings(frozenset(findings.modules), findings.strings, frozenset(findings.mapped))
+        self._functions[key] = result
+        return result
+
     def record(self, recording: Recording, is_final: bool = True) -> bytes:
         """Return the packed record of what a call has used so far, or b"" if that is nothing.
 
@@ -183,7 +194,8 @@ class Recorder:
                     self._inherit(other_recording.footprint)
 
         # Look for compiled code again if more modules or libraries have been loaded.
-        if self._scanned_counts != (counts := (len(sys.modules), len(self._observer.compiled))):
+        counts = len(sys.modules), len(self._observer.compiled)
+        if counts != self._scanned_counts:
             self._scanned_counts = counts
             self._scan_compiled()
 
@@ -194,8 +206,10 @@ class Recorder:
             key = (recording.key, recording.modules, recording.unwatched_code, counts)
             if (packed := self._cached_records.get(key)) is None:
                 with self._lock:
-                    self._cached_records = self._cached_records if len(self._cached_records) < CACHED_MAX else {}
-                    packed = self._cached_records[key] = self._pack_record(recording, {})
+                    if len(self._cached_records) >= CACHED_MAX:
+                        self._cached_records = {}
+                    packed = self._pack_record(recording, {})
+                    self._cached_records[key] = packed
             return packed
 
         footprint = self._ensure_footprint(recording)
@@ -212,7 +226,8 @@ class Recorder:
         for kind, name, state in record.inputs:
             if kind not in (VARIABLE, LIBRARY):
                 # The name is a path. Note whether it was absolute, and resolve it in the project's directory.
-                footprint.absolute.update([name.partition("\0")[0]] if os.path.isabs(name) else [])
+                if os.path.isabs(name):
+                    footprint.absolute.add(name.partition("\0")[0])
                 # A listing of "." becomes a listing of the project's directory itself.
                 name = os.path.join(self.project, name).replace("/.\0", "\0")
             if kind == WRITTEN:
@@ -246,19 +261,16 @@ class Recorder:
         That is the footprint of the current call. A thread that a call has started does not know its call, so its
         events belong to all running calls.
         """
-        recording = _current.get()
-        footprints = [
-            self._ensure_footprint(candidate)
-            for candidate in ([recording] if recording in self._recordings else [*self._recordings])
-            if candidate
-        ]
+        current = _current.get()
+        recordings = [current] if current in self._recordings else [*self._recordings]
+        footprints = [self._ensure_footprint(recording) for recording in recordings if recording is not None]
 
         # If no call is running, the event belongs to the footprint between calls, until that is full.
         if not footprints and (is_input or self._between is not None):
-            between = self._between = self._between or Footprint(os.getcwd(), hashes=False)
-            footprints = (
-                [between] if len(between.inputs) + len(between.written) + len(between.ignored) < BETWEEN_MAX else []
-            )
+            between = self._between or Footprint(os.getcwd(), hashes=False)
+            self._between = between
+            if len(between.inputs) + len(between.written) + len(between.ignored) < BETWEEN_MAX:
+                footprints = [between]
 
         # Hash the user's objects before the first input, so that `_inherit` can tell whether they have changed since.
         if is_input:
@@ -279,28 +291,33 @@ class Recorder:
         for string in strings:
             name = os.path.expanduser(string) if string.startswith("~") else string
             is_possible = 0 < len(name) < PATH_MAX and "\0" not in name and "\n" not in name
-            # The string counts if the file exists, or if it is an argument that looks like a path.
-            if is_possible and ((are_arguments and ("." in name or "/" in name)) or os.path.exists(name)):
+            may_be_output = are_arguments and ("." in name or "/" in name)
+            if is_possible and (may_be_output or os.path.exists(name)):
                 footprint = self._ensure_footprint(recording)
-                footprint.add_named(path := resolve_path(footprint, name))
+                path = resolve_path(footprint, name)
+                footprint.add_named(path)
                 footprint.guessed.add(path)
-                footprint.arguments.update([path] * are_arguments)  # This adds the path only for an argument.
+                if are_arguments:
+                    footprint.arguments.add(path)
 
     def _add_constant_files(self, recording: Recording) -> None:
         """Record the files that the function's constants and globals name, if its code may read them unseen."""
         recording.unwatched_code = (
             find_unwatched_libraries(recording.modules, len(sys.modules)) or recording.unwatched_code
         )
-        # Stop unless some code can read files unseen: an unwatched library, or the user's own compiled code.
-        if not recording.strings or not (recording.unwatched_code or (self._compiled and self._has_compiled())):
+        if not recording.strings:
+            return
+        may_read_unseen = recording.unwatched_code or (self._compiled and self._has_compiled())
+        if not may_read_unseen:
             return
 
         # Find the strings that name existing files. The result is cached for much longer than the search took.
         until_s, names = self._constants.get(recording.key, (0.0, []))
-        if (now_s := time.perf_counter()) > until_s:
-            names = [name for name in recording.strings if name.strip("./") and "\0" not in name]
-            names = [name for name in names if len(name) < PATH_MAX and status_of(os.path.expanduser(name))]
-            self._constants[recording.key] = now_s + LOOKUP_PAUSE_FACTOR * (time.perf_counter() - now_s), names
+        now_s = time.perf_counter()
+        if now_s > until_s:
+            names = _filter_existing_paths(recording.strings)
+            duration_s = time.perf_counter() - now_s
+            self._constants[recording.key] = now_s + LOOKUP_PAUSE_FACTOR * duration_s, names
 
         recording.strings = ()  # This keeps them from being added twice.
         self._add_named_files(recording, names)
@@ -309,6 +326,7 @@ class Recorder:
             recording.footprint.user_state = hash_user_state()
 
     def _has_compiled(self) -> bool:
+        """Return whether this process has loaded a shared library or an extension module of the user."""
         return any(kind == READ and not name.endswith(".py") for kind, name in [*self._compiled])
 
     def _add_unseen_inputs(self, recording: Recording) -> None:
@@ -318,18 +336,22 @@ class Recorder:
         changed.
         """
         footprint = recording.footprint
-        if system.has_children() and not (footprint and (VARIABLE, IN_SUBPROCESS) in footprint.inputs):
+        has_seen_subprocess = footprint is not None and (VARIABLE, IN_SUBPROCESS) in footprint.inputs
+        if system.has_children() and not has_seen_subprocess:
             recording.unwatched_code = recording.unwatched_code or ("its child processes",)
         if footprint is not None and footprint.has_database:
             recording.unwatched_code = recording.unwatched_code or ("sqlite3",)
         # The call may have read whole directories. If these are too large to record, the record is incomplete, unless
         # the call declares its files with `files=`.
         if footprint is not None and footprint.hides_reads:
-            recording.is_incomplete |= not footprint.add_directories() and DECLARES_FILES not in recording.key
+            is_complete = footprint.add_directories()
+            if not is_complete and DECLARES_FILES not in recording.key:
+                recording.is_incomplete = True
 
         self._add_constant_files(recording)
         # Unwatched or compiled code may have written the files that the call has named, or read the directories.
-        if (footprint := recording.footprint) is not None and (recording.unwatched_code or self._has_compiled()):
+        footprint = recording.footprint  # Adding the files of constants may have created it.
+        if footprint is not None and (recording.unwatched_code or self._has_compiled()):
             footprint.may_write = True
             footprint.add_directories(only_unused=True)
 
@@ -350,29 +372,34 @@ class Recorder:
             return
 
         with self._lock:
-            # Each key is a pair of a kind, `key[0]`, and a path, `key[1]`.
-            overwritten_keys = [key for key in self._inherited if key[1] in footprint.written]
-            # Take the call's inputs that are not inherited yet, except the pool's own files. The call may have written
-            # files (True), and need not be over (False).
-            new_inputs = {
-                key: state
-                for key, state in (
-                    footprint.collect_inputs(True, False) if has_changed_objects or footprint.inheritable else {}
-                ).items()
-                if key[0] != WRITTEN and key not in self._inherited and not key[1].startswith(self._private_prefix)
-                if has_changed_objects or key in footprint.inheritable
-            }
+            overwritten_keys = [(kind, path) for kind, path in self._inherited if path in footprint.written]
+            new_inputs = self._select_new_inputs(footprint, has_changed_objects)
             # A file from the arguments is kept apart, because the other calls that use it will name it too.
-            for key in [key for key in new_inputs if key[1] in footprint.arguments]:
-                self._argument_inputs.setdefault(key, new_inputs.pop(key))
+            for kind, path in [*new_inputs]:
+                if path in footprint.arguments:
+                    self._argument_inputs.setdefault((kind, path), new_inputs.pop((kind, path)))
 
             if new_inputs or overwritten_keys:
                 self._inherited = {
                     key: state for key, state in (self._inherited | new_inputs).items() if key not in overwritten_keys
                 }
                 self._absolute |= footprint.absolute
-                self._fills = self._fills + 1
+                self._fills += 1
                 self._cached_records = {}
+
+    def _select_new_inputs(self, footprint: Footprint, has_changed_objects: bool) -> Inputs:
+        """Return the inputs that later calls have yet to inherit from a footprint, except the pool's own files."""
+        if not has_changed_objects and not footprint.inheritable:
+            return {}
+
+        new_inputs: Inputs = {}
+        for key, state in footprint.collect_inputs(may_have_written=True, is_final=False).items():
+            kind, name = key
+            if kind == WRITTEN or key in self._inherited or name.startswith(self._private_prefix):
+                continue
+            if has_changed_objects or key in footprint.inheritable:
+                new_inputs[key] = state
+        return new_inputs
 
     def _scan_compiled(self) -> None:
         """Add the user's loaded libraries and extension modules to `_compiled`, which clears the cached records.
@@ -380,9 +407,8 @@ class Recorder:
         A file that was replaced after it had been loaded gets an unknown state.
         """
         directory = self.project or os.getcwd()
-        is_replaced_by_path = dict.fromkeys(self._observer.compiled.copy(), False) | find_compiled_files(
-            [directory, *own_path()], bool(self.project)
-        )
+        is_replaced_by_path = dict.fromkeys(self._observer.compiled.copy(), False)
+        is_replaced_by_path |= find_compiled_files([directory, *own_path()], has_sources=bool(self.project))
 
         # For a library that was loaded by its bare name, its place in the search path is an input too.
         for name in self._observer.searched.copy():
@@ -401,7 +427,10 @@ class Recorder:
     def _pack_record(self, recording: Recording, call_inputs: Inputs) -> bytes:
         """Return the packed record of a call's own inputs and those that it inherits, or b"" if there is nothing."""
         all_inputs = dict(call_inputs)
-        absolute = self._absolute | (recording.footprint.absolute if recording.footprint else set())
+        absolute = {*self._absolute}
+        if recording.footprint is not None:
+            absolute |= recording.footprint.absolute
+
         older_inputs = [
             self._inherited,
             recording.earlier_inputs or {},
@@ -410,43 +439,73 @@ class Recorder:
         if VERSIONED not in recording.key:  # With the option `version`, libraries and compiled code do not count.
             older_inputs += [libraries_of(recording.modules, len(sys.modules)), self._compiled]
 
-        # Add markers, in the form of variables, for what cannot be checked: appending to a file, and unwatched code.
-        appended = [*self._shared_outputs, *(recording.footprint.appended if recording.footprint else ())]
-        for path in sorted(filter(os.path.isfile, appended))[:1]:  # Only the first such file gets a marker.
-            all_inputs[VARIABLE, APPENDED + os.path.basename(path)] = None, MISSING
-        if DECLARES_FILES not in recording.key:
-            all_inputs |= {(VARIABLE, HIDING + name): (None, MISSING) for name in recording.unwatched_code}
-        if self._has_compiled():
-            all_inputs[VARIABLE, IN_COMPILED] = None, MISSING
-
-        # Merge the older inputs, except the files that the call has written. An input that was seen in two states
-        # becomes unknown, unless the digests (`state[1]`) or the stamps (`state[0]`) are equal.
-        for (kind, name), state in (pair for inputs in older_inputs for pair in inputs.items()):
-            if (WRITTEN, name) not in all_inputs and (
-                other_state := all_inputs.setdefault((kind, name), state)
-            ) != state:
-                is_same = (state[1] and state[1] == other_state[1]) or (state[0] and state[0] == other_state[0])
-                all_inputs[kind, name] = other_state if is_same else UNKNOWN
-                self._is_spoiled |= not is_same and (kind, name) in self._argument_inputs
+        all_inputs = call_inputs | self._make_markers(recording)
+        self._merge_older_inputs(all_inputs, older_inputs)
 
         # Make the paths relative unless they were given as absolute, and leave out the pool's own files.
-        inputs = [
-            (kind, name if name.partition("\0")[0] in absolute else self._make_relative(name), state)
-            for (kind, name), state in all_inputs.items()
-            if not name.startswith(self._private_prefix)
-        ]
-        if not (setup := os.environ.get(SETUP, "")) and not inputs and not recording.is_incomplete:
-            return b""
+        inputs = []
+        for (kind, name), state in all_inputs.items():
+            if not name.startswith(self._private_prefix):
+                was_absolute = name.partition("\0")[0] in absolute
+                inputs.append((kind, name if was_absolute else self._make_relative(name), state))
 
-        setup_record = bytes.fromhex(os.environ.get(SETUP_FILES, ""))
-        return Record(
-            (*inputs,), self.project, _host(), sys.prefix, recording.is_incomplete, setup, setup_record
-        ).pack()
+        setup = os.environ.get(SETUP, "")
+        if not setup and not inputs and not recording.is_incomplete:
+            return b""
+        of_setup = bytes.fromhex(os.environ.get(SETUP_FILES, ""))
+        return Record((*inputs,), self.project, _host(), sys.prefix, recording.is_incomplete, setup, of_setup).pack()
+
+    def _make_markers(self, recording: Recording) -> Inputs:
+        """Return markers, in the form of variables, for what cannot be checked: appending, and unwatched code."""
+        markers: Inputs = {}
+        appended = [*self._shared_outputs]
+        if recording.footprint is not None:
+            appended += recording.footprint.appended
+        if files := sorted(filter(os.path.isfile, appended)):  # Only the first such file gets a marker.
+            markers[VARIABLE, APPENDED + os.path.basename(files[0])] = None, MISSING
+
+        if DECLARES_FILES not in recording.key:
+            for name in recording.unwatched_code:
+                markers[VARIABLE, HIDING + name] = None, MISSING
+        if self._has_compiled():
+            markers[VARIABLE, IN_COMPILED] = None, MISSING
+        return markers
+
+    def _merge_older_inputs(self, all_inputs: Inputs, older_inputs: Iterable[Inputs]) -> None:
+        """Add the older inputs to `all_inputs`, except the files that the call has written.
+
+        An input that was seen in two versions gets an unknown state, so that the result is not reused.
+        """
+        for inputs in older_inputs:
+            for (kind, name), older_state in inputs.items():
+                if (WRITTEN, name) in all_inputs:
+                    continue
+                state = all_inputs.setdefault((kind, name), older_state)
+                if state != older_state and not _is_same_version(state, older_state):
+                    all_inputs[kind, name] = UNKNOWN
+                    if (kind, name) in self._argument_inputs:
+                        self._is_spoiled = True
 
     def _make_relative(self, name: str) -> str:
-        if self.is_portable and name.startswith(f"{self.project}\0"):
+        """Return a path or the name of a listing relative to the project, if calls would follow the project."""
+        if not self.is_portable:
+            return name
+        if name.startswith(f"{self.project}\0"):  # a listing of the project's directory itself
             return "." + name.removeprefix(self.project)
-        return name.removeprefix(self.project + os.sep) if self.is_portable else name
+        return name.removeprefix(self.project + os.sep)
+
+
+def _is_same_version(state: State, other_state: State) -> bool:
+    """Return whether two states have the same digest or the same stamp. A missing part proves nothing."""
+    stamp, digest = state
+    other_stamp, other_digest = other_state
+    return bool((digest and digest == other_digest) or (stamp and stamp == other_stamp))
+
+
+def _filter_existing_paths(strings: Iterable[str]) -> list[str]:
+    """Return the strings that name existing files or directories, except those that have only dots and slashes."""
+    names = [name for name in strings if name.strip("./") and "\0" not in name and len(name) < PATH_MAX]
+    return [name for name in names if status_of(os.path.expanduser(name))]
 
 
 def _filter_open_files(paths: Iterable[str]) -> list[str]:
