@@ -44,7 +44,10 @@ def list_declarations(cls: Any, names: Set[str], had_copies: bool) -> list[objec
     matters to the code, the string "markers" is added, so that the results of that release are not reused.
     """
     declarations = [*_list_descriptions(cls, names), *_list_decorators(cls)]
-    declarations += _list_members(cls, names) if issubclass(cls, Enum) else _list_order(cls, names)
+    if issubclass(cls, Enum):
+        declarations += _list_members(cls, names)
+    else:
+        declarations += _list_order(cls, names)
     if had_copies and _uses_markers(cls, names):
         declarations.append("markers")
     return declarations
@@ -56,6 +59,7 @@ def has_factory(cls: type) -> bool:
 
 
 def _list_descriptions(cls: Any, names: Set[str]) -> Iterator[object]:
+    """Yield the annotations and the docstring of a class, if code with these names may read them."""
     has_fields = hasattr(cls, "__dataclass_fields__") or "__pydantic_fields__" in vars(cls)
     if names & _READS_HINTS and not has_fields:  # Fields already count with their annotations.
         yield from read_annotations(cls).items()
@@ -66,33 +70,36 @@ def _list_descriptions(cls: Any, names: Set[str]) -> Iterator[object]:
 
 def _list_decorators(cls: Any) -> Iterator[object]:
     """Yield the arguments of pydantic's decorators. Their functions are ordinary attributes."""
+    decorators = vars(cls).get("__pydantic_decorators__")
     for kind in _DECORATORS:
-        for decorator in getattr(vars(cls).get("__pydantic_decorators__"), kind, {}).values():
-            yield (
-                kind,
-                decorator.cls_var_name,
-                [getattr(decorator.info, name, None) for name in ("fields", "mode", "when_used")],
-            )
+        for decorator in getattr(decorators, kind, {}).values():
+            options = [getattr(decorator.info, name, None) for name in ("fields", "mode", "when_used")]
+            yield kind, decorator.cls_var_name, options
 
 
 def _list_members(cls: Any, names: Set[str]) -> Iterator[object]:
-    if len(cls.__members__) > len(cls) and (issubclass(cls, Flag) or names & {"__members__", "KeyError"}):
+    """Yield a mark if the code may see an enum's aliases, and the attributes that `__new__` has given its members."""
+    has_aliases = len(cls.__members__) > len(cls)
+    if has_aliases and (issubclass(cls, Flag) or names & {"__members__", "KeyError"}):
         yield "aliases"
+
     # If the enum has its own `__new__`, a member is more than its value.
     if isinstance(vars(cls).get("_new_member_"), FunctionType):
-        yield from (item for member in cls for item in vars(member).items() if not item[0].endswith("_"))
+        for member in cls:
+            yield from ((name, value) for name, value in vars(member).items() if not name.endswith("_"))
 
 
 def _list_order(cls: Any, names: Set[str]) -> Iterator[object]:
     """Yield the order of a class that only holds settings. With `__init__`, `vars` is meant for its objects."""
     if names & _READS_ATTRIBUTES and cls.__init__ is object.__init__ and not issubclass(cls, tuple):
         order = [name for name in vars(cls) if not name.startswith("_")]
-        is_repeated = any(vars(cls)[name] is vars(base).get(name, cls) for name in order for base in cls.__bases__)
-        if is_repeated or order != sorted(order):
+        repeats_base = any(vars(cls)[name] is vars(base).get(name, cls) for name in order for base in cls.__bases__)
+        if repeats_base or order != sorted(order):
             yield from order
 
 
 def _uses_markers(cls: Any, names: Set[str]) -> bool:
+    """Return whether code with these names uses `MISSING`, or may build this dataclass with a `default_factory`."""
     if not hasattr(cls, "__dataclass_fields__"):
         return False
     class_methods = {

@@ -5,7 +5,9 @@ modules that it can reach. The script counts only through the functions and glob
 the rest changes nothing. Installed libraries count only by name.
 
 `Doubt` is raised if the code may depend on something that cannot be found. A *label* is the name of a part or of a
-namespace, as users see it. A *query* is a string such as "x > @LIMIT", with which pandas reads a variable by name.
+namespace, as users see it. A *query* is a string such as "x > @LIMIT", with which pandas reads a variable by name. An
+*evaluator* is a function such as `get_type_hints`, which reads the globals that annotations name. These are the
+*hinted* globals. A scope is *versioned* if the user has given a `version`, which then stands for the code.
 """
 
 import ast
@@ -16,7 +18,7 @@ import re
 import sys
 from collections import deque
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence, Set
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from functools import cached_property, lru_cache
 from hashlib import file_digest, sha256
 from importlib.util import find_spec
@@ -78,9 +80,14 @@ class Scope(NamedTuple):
 
     def select_hinted(self, cls: type) -> set[str]:
         """Return the globals in the annotations of a class that count for the call, and remember them."""
-        if self.hinted is None or self.is_versioned or not (names := find_hinted_globals(cls)):
+        if self.hinted is None or self.is_versioned:
             return set()
-        self.hinted.update(names if self.evaluates_hints() else ())
+        names = find_hinted_globals(cls)
+        if not names:
+            return set()
+
+        if self.evaluates_hints():
+            self.hinted.update(names)
         return names & self.hinted
 
 
@@ -124,7 +131,7 @@ class Fingerprint:
         """Follow all references from `function`, and compute its parts and its digest."""
         walker = _CodeWalker(scope, callee)
         self.parts = walker.parts_of(function, label)
-        self._written = walker.written  # the names that occur in the user's code
+        self._handwritten_names = walker.handwritten_names  # the names that occur in the user's code
         self.digest = digest_of_parts(self.parts)
         self.function = function
         self._scope = scope
@@ -138,7 +145,10 @@ class Fingerprint:
         """Return the digest of a call's arguments. Raises Doubt."""
         self.argument_code = {}
         # The order of the keywords counts only if the function can see it, through `**kwargs`.
-        names = [*kwargs] if len(kwargs) > 1 and self._sees_order_of_keywords else sorted(kwargs)
+        if len(kwargs) > 1 and self._sees_order_of_keywords:
+            names = [*kwargs]
+        else:
+            names = sorted(kwargs)
         return self._digest_arguments(args, kwargs, names, ignores_order=False)
 
     def of_unordered_arguments(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> bytes:
@@ -175,14 +185,16 @@ class Fingerprint:
 
         # Simple values such as numbers and strings have a faster digest. It does not look for queries.
         if not self._unread and (digest := digest_of_atoms(flat)) is not None:
-            return ArgumentDigest(digest, True, has_keyword_order)
+            return ArgumentDigest(digest, is_plain=True, has_order=has_keyword_order)
 
         walker = _ArgumentWalker(self._digest_code, self._sentinels, ignores_order)
         with doubt_on_error("an argument"):
             digest = walker.digest(flat)
+
         # Release 0.8.0 sent a dataclass with a `default_factory` incorrectly, so its results must not match. Mixing in
         # a fixed word changes the digest.
-        if not self._scope.is_versioned and not self._scope.task_module and any(map(_is_class_with_factory, flat)):
+        covers_script_classes = not self._scope.is_versioned and not self._scope.task_module
+        if covers_script_classes and any(map(_is_class_with_factory, flat)):
             digest = combine_digests("markers", [digest])  # The code can call a class that it gets, without naming it.
 
         # `_unread` has the globals that are not among the parts. If a query reads one, it is not sent with the call, so
@@ -197,7 +209,8 @@ class Fingerprint:
 
     def _digest_code(self, value: FunctionType | type | ModuleType) -> bytes:
         if value not in self._argument_digests:
-            self._argument_digests[value] = Fingerprint(value, self._scope, "an argument", self._written).digest
+            fingerprint = Fingerprint(value, self._scope, "an argument", callee=self._handwritten_names)
+            self._argument_digests[value] = fingerprint.digest
         self.argument_code[value] = self._argument_digests[value]
         return self._argument_digests[value]
 
@@ -215,29 +228,35 @@ class _CodeWalker(Digester):
     """Follows all references from one function. The order of dictionaries counts, since code may depend on it."""
 
     def __init__(self, scope: Scope, callee: Set[str] | None) -> None:
-        super().__init__(False)
-        self.written = {*(callee or ())}  # These are the `_names` that are not from generated methods, and `callee`.
+        super().__init__(ignores_order=False)
+        self._scope = scope
+        self._is_argument = callee is not None
         self._had_copies = callee is not None or scope.is_stateless  # See `list_declarations`.
+        self.sends_definitions = not scope.task_module
+        self._package = ""  # the top-level package of a task, which counts as the user's code even if it is installed
+        if scope.task_module:
+            self._package = _name_of(sys.modules.get(scope.task_module)).partition(".")[0]
+
+        # The result, and the work that remains.
+        self._parts: Parts = {}
+        self._labels: dict[int, str] = {}  # by the id of a namespace
+        self._pending_globals: deque[tuple[dict[str, Any], str]] = deque()  # as (namespace, name)
+        self._ever_queued: set[tuple[int, str]] = set()  # as (id of namespace, name)
         self._classes: list[type] = []  # the classes of the script that were reached
         self._functions: list[FunctionType] = []  # the functions of the script that were reached, except methods
-        self._named: set[str] = set()  # the globals that the code loads, and the name of the call's function
-        self._codes: list[CodeType] = []  # the user's code that was reached
-        self._is_argument = callee is not None
-        self._scope = scope
-        self.sends_definitions = not scope.task_module
-        # The top-level package of the task counts as the user's code even if it is installed.
-        self._package = _name_of(sys.modules.get(scope.task_module)).partition(".")[0] if scope.task_module else ""
-        self._parts: Parts = {}
-        # the globals that are still to be digested, as (namespace, name)
-        self._pending_globals: deque[tuple[dict[str, Any], str]] = deque()
-        self._visited: set[tuple[int, str]] = set()  # the globals that were ever queued, as (id of namespace, name)
-        self._labels: dict[int, str] = {}  # by the id of a namespace
-        self._loaded: dict[str, str] = {}  # the labels of the user's modules that were reached, by their names
-        self._modules: list[dict[str, Any]] = []  # the namespaces of the user's modules that are used as objects
-        self._imported: set[str] = set()  # the modules that functions import when they run
-        self._packages: set[str] = set()  # the libraries that were reached
-        self._names: set[str] = set()  # all variable and attribute names in the user's code that was reached
-        self._queried: list[dict[str, Any]] = []  # the namespaces of the functions that may run a query of pandas
+
+        # The user's code that was reached, and the names in it.
+        self._codes: list[CodeType] = []
+        self._names: set[str] = set()  # all variable and attribute names
+        self.handwritten_names = {*(callee or ())}  # the `_names` that are not from generated methods, and `callee`
+        self._used_globals: set[str] = set()  # the globals that the code loads, and the name of the call's function
+        self._query_namespaces: list[dict[str, Any]] = []  # of the functions that may run a query of pandas
+
+        # The modules that were reached.
+        self._module_labels: dict[str, str] = {}  # the labels of the user's modules, by their names
+        self._module_namespaces: list[dict[str, Any]] = []  # of the user's modules that are used as objects
+        self._late_imports: set[str] = set()  # the modules that functions import when they run
+        self._libraries: set[str] = set()  # by their top-level packages
 
     def parts_of(self, value: Any, label_of_value: str) -> Parts:
         """Return the digests of a value, of the globals that it reaches and of the user's modules, by their labels.
@@ -247,32 +266,40 @@ class _CodeWalker(Digester):
         if isinstance(value, ModuleType):  # The code that receives a module may use any of its attributes.
             self._names |= _ANY_ATTRIBUTE
         if type(value) is FunctionType and not self._is_argument:
-            self._named.add(value.__name__)
+            self._used_globals.add(value.__name__)
 
         with doubt_on_error(label_of_value):
             self._parts[label_of_value] = self.digest(value)
+        if self._scope.is_versioned:
+            return self._parts
 
-        if not self._scope.is_versioned:
-            # Digesting a global may queue more globals. When the queue is empty, each `_add_...` method may refill it.
-            while (
-                self._pending_globals
-                or self._add_attributes()
-                or self._add_settings()
-                or self._add_queried()
-                or self._add_signatures()
-                or self._add_declarations()
-            ):
-                namespace, name = self._pending_globals.popleft()
-                label = f"the value of {name} in {self._label(namespace)}"
-                with doubt_on_error(label):
-                    self._parts[label] = self.digest(modules.resolve_global(namespace, name))
-            self._add_sources()
+        # Digesting a global may queue more globals.
+        while self._pending_globals or self._refill_queue():
+            namespace, name = self._pending_globals.popleft()
+            label = f"the value of {name} in {self._label(namespace)}"
+            with doubt_on_error(label):
+                self._parts[label] = self.digest(modules.resolve_global(namespace, name))
+
+        self._add_sources()
         return self._parts
+
+    def _refill_queue(self) -> bool:
+        """Look for globals that the code uses indirectly, until a step has queued some. Return whether one has."""
+        return (
+            self._queue_attributes()
+            or self._queue_settings()
+            or self._queue_queried()
+            or self._add_signatures()
+            or self._add_declarations()
+        )
 
     def unread_globals(self) -> frozenset[str]:
         """Return the globals that a query could read, and that are not among the parts."""
         return frozenset(
-            name for namespace in self._queried for name in namespace if (id(namespace), name) not in self._visited
+            name
+            for namespace in self._query_namespaces
+            for name in namespace
+            if (id(namespace), name) not in self._ever_queued
         )
 
     def of_code(self, value: FunctionType | type | ModuleType) -> bytes:
@@ -281,34 +308,47 @@ class _CodeWalker(Digester):
         Raises Doubt for a function that imports modules by name.
         """
         if isinstance(value, ModuleType):
-            namespace = attributes_of(value)
-            # `_reach` returns whether the module is the user's own. If not, it counts by name, unless it is a package
-            # without `__init__.py`. Such a package has no code of its own, but the user's modules may be its
-            # attributes.
-            if not self._reach(namespace) and (namespace.get("__file__") or "__path__" not in namespace):
-                return combine_digests(f"module {get_stored_name(str(namespace.get('__name__')))}", ())
-            self._modules.append(namespace)
-            return combine_digests(f"module {self._label(namespace)}", ())
+            return self._digest_module(value)
 
         # A class that is written in C (static), or anything that can be imported from a library, counts by its name.
         home = attributes_of(sys.modules.get(value.__module__))
         is_static = isinstance(value, type) and not value.__flags__ & _HEAP_TYPE
-        is_own = bool(home) and self._reach(home)
+        is_own = bool(home) and self._record_namespace(home)
         if is_static or (not is_own and _resolve_qualname(home, value.__qualname__) is value):
-            if (name := f"{value.__module__}:{value.__qualname__}") in _IMPORTERS and not self._scope.is_versioned:
-                raise Doubt(f"the code uses {value.__qualname__}, so it may run any other code")
-            self._packages.add(str(value.__module__).partition(".")[0])
-            return combine_digests(name, ())
+            return self._digest_by_name(value)
 
         # Anything else counts by its contents.
-        name = f"{self._label(home) if is_own else value.__module__}:{value.__qualname__}"
+        module = self._label(home) if is_own else value.__module__
+        name = f"{module}:{value.__qualname__}"
         if isinstance(value, type):
             return namesakes.record_class(value, self._digest_class(value, name))
+
         # A `singledispatch` function counts by its implementations. Its closure has a cache, and `name` has its module.
         if definitions.is_dispatcher(value):
             implementations, attributes = definitions.dispatcher_state(value)
-            return self.of_all(name, implementations, [item for item in attributes.items() if item[0] != "__module__"])
+            other_attributes = [(key, attribute) for key, attribute in attributes.items() if key != "__module__"]
+            return self.of_all(name, implementations, other_attributes)
         return self._digest_function(value, name)
+
+    def _digest_module(self, module: ModuleType) -> bytes:
+        """Return the digest of a module's name. Remember a module of the user, whose attributes count too."""
+        namespace = attributes_of(module)
+        is_own = self._record_namespace(namespace)
+        # A package without `__init__.py` has no code of its own, but the user's modules may be its attributes.
+        is_namespace_package = not namespace.get("__file__") and "__path__" in namespace
+        if is_own or is_namespace_package:
+            self._module_namespaces.append(namespace)
+            return combine_digests(f"module {self._label(namespace)}", ())
+        return combine_digests(f"module {get_stored_name(str(namespace.get('__name__')))}", ())
+
+    def _digest_by_name(self, value: FunctionType | type) -> bytes:
+        """Return the digest of a library's function or class. Raises Doubt if it imports modules by name."""
+        name = f"{value.__module__}:{value.__qualname__}"
+        if name in _IMPORTERS and not self._scope.is_versioned:
+            raise Doubt(f"the code uses {value.__qualname__}, so it may run any other code")
+
+        self._libraries.add(str(value.__module__).partition(".")[0])
+        return combine_digests(name, ())
 
     def _digest_class(self, cls: type, name: str) -> bytes:
         if self._scope.is_versioned:
@@ -331,7 +371,7 @@ class _CodeWalker(Digester):
 
         if self._scope.is_versioned and code.co_name != "<lambda>":
             return values_digest
-        if not self._scope.is_versioned and self._reach(namespace):
+        if not self._scope.is_versioned and self._record_namespace(namespace):
             name = self._label(namespace)
             self._follow(code, namespace)
             # Note the script's top-level functions, whose annotations `_add_signatures` may add.
@@ -345,69 +385,70 @@ class _CodeWalker(Digester):
         Raises Doubt if the function can reach code or variables without naming them.
         """
         loaded_globals, names = _names_in(code)  # the globals that it loads, and all its global and attribute names
-        # A builtin such as `eval` does not count if a global of the same name hides it.
-        opaque = _OPAQUE_BUILTINS.intersection(loaded_globals).difference(namespace) | _OPAQUE_NAMES & names
-        if opaque or {"sys", "modules"} <= names:
-            name = min(opaque, default="sys.modules")
-            raise Doubt(f"{code.co_qualname} uses {name}, so it may run any code or read any variable")
-        if {"sys", "path"} <= names and (missing := [name for name in imports_of(code) if not _can_import(name)]):
-            raise Doubt(f"{code.co_qualname} imports {min(missing)} from a directory that it adds to sys.path")
+        _check_hidden_uses(code, namespace)
 
         if LOOK_UPS & names:  # The function may run a query.
             if _builds_reference(code):
                 raise Doubt(f"{code.co_qualname} builds a query that may read any variable")
-            self._queried.append(namespace)
+            self._query_namespaces.append(namespace)
 
-        # Record the names for the later phases. `written` leaves out generated code, such as a dataclass's methods.
+        # Record the names for the later steps. Generated code, such as a dataclass's methods, is not handwritten.
         self._names |= names
-        self._named.update(loaded_globals)
+        self._used_globals.update(loaded_globals)
         self._codes.append(code)
         if not is_generated(code):
-            self.written |= (
-                names if "type" in loaded_globals else names - {"type"}
-            )  # A field of that name builds no object.
-        self._imported |= imports_of(code)
+            self.handwritten_names |= names - {"type"}
+            if "type" in loaded_globals:  # The builtin may build an object, but a field of that name does not.
+                self.handwritten_names.add("type")
+        self._late_imports |= imports_of(code)
+
         # Queue the globals that the code loads, and those that its strings may name in a query.
         for name in (*loaded_globals, *sorted(names_in_strings(code))):
-            self._visit(namespace, name)
+            self._queue_global(namespace, name)
 
-    def _visit(self, namespace: dict[str, Any], name: str) -> None:
+    def _queue_global(self, namespace: dict[str, Any], name: str) -> None:
+        """Queue a global to be digested, unless it is missing, has a special name or was queued before."""
         is_special = name.startswith("__") and name.endswith("__") and name != "__getattr__"
-        if name in namespace and not is_special and (id(namespace), name) not in self._visited:
-            self._visited.add((id(namespace), name))
+        if name in namespace and not is_special and (id(namespace), name) not in self._ever_queued:
+            self._ever_queued.add((id(namespace), name))
             self._pending_globals.append((namespace, name))
 
-    def _add_attributes(self) -> bool:
-        """Visit the attributes of the user's modules that the code may read, and return whether any are new."""
-        is_any = not self._names.isdisjoint(_ANY_ATTRIBUTE)
-        for namespace in self._modules:
-            for name in sorted(namespace if is_any else namespace.keys() & {*self._names, "__getattr__"}):
-                self._visit(namespace, name)
+    def _queue_attributes(self) -> bool:
+        """Queue the attributes of the user's modules that the code may read, and return whether any are new."""
+        reads_any_attribute = not self._names.isdisjoint(_ANY_ATTRIBUTE)
+        for namespace in self._module_namespaces:
+            names = {*namespace}
+            if not reads_any_attribute:
+                names &= {*self._names, "__getattr__"}
+            for name in sorted(names):
+                self._queue_global(namespace, name)
         return bool(self._pending_globals)
 
-    def _add_queried(self) -> bool:
-        """Visit the globals that strings such as "x > @LIMIT" refer to, and return whether any are new."""
-        for namespace in self._queried:
+    def _queue_queried(self) -> bool:
+        """Queue the globals that strings such as "x > @LIMIT" refer to, and return whether any are new."""
+        for namespace in self._query_namespaces:
             for name in sorted(find_query_variables(self.queries)):
-                self._visit(namespace, name)
+                self._queue_global(namespace, name)
         return bool(self._pending_globals)
 
     def _add_declarations(self) -> bool:
         """Add a part for the declarations of each of the script's classes, and return whether globals were queued.
 
         Declarations are what a class has besides its attributes, such as annotations and a docstring. They count only
-        if the code can see them. An evaluator is a function such as `get_type_hints`, which reads the globals in
-        annotations.
+        if the code can see them.
         """
         while self._classes:
             cls = self._classes.pop(0)
             label = f"the declaration of {cls.__qualname__}"
             with doubt_on_error(label):
                 if hinted := self._scope.select_hinted(cls):
-                    self.written.add("get_type_hints")  # The evaluator may be in code that this walk does not reach.
+                    # The evaluator may be in code that this walk does not reach.
+                    self.handwritten_names.add("get_type_hints")
                     # The fields of a pydantic model already count with their evaluated annotations.
-                    self._visit_hinted(() if "__pydantic_fields__" in vars(cls) else hinted)
-                if declarations := list_declarations(cls, self.written, self._had_copies):
+                    if "__pydantic_fields__" not in vars(cls):
+                        self._queue_hinted(hinted)
+
+                if declarations := list_declarations(cls, self.handwritten_names, self._had_copies):
                     # Two classes may have the same name, so the digest includes any earlier part with this label.
                     self._parts[label] = self.of_all("", self._parts.get(label), declarations)
         return bool(self._pending_globals)
@@ -417,43 +458,52 @@ class _CodeWalker(Digester):
 
         This happens only if the code uses an evaluator of annotations, such as `get_type_hints`.
         """
-        while self._functions and self.written & (EVALUATORS - {"TypeAdapter"}):
-            name = (function := self._functions.pop(0)).__name__
-            # A function that is only ever called by its global name cannot be passed to an evaluator.
-            is_only_called = name in self._named and not any(name in _find_passed_globals(code) for code in self._codes)
-            if not is_only_called or function.__globals__.get(name) is not function:
-                with doubt_on_error(label := f"the declaration of {name}"):
-                    if annotations := [*read_annotations(function).items()]:
-                        # Two functions may have the same name, so the digest includes any earlier part with this label.
-                        self._parts[label] = self.of_all("", self._parts.get(label), annotations)
-                        self._visit_hinted(find_hinted_globals(function))  # Another call may have sent them.
+        while self._functions and self.handwritten_names & (EVALUATORS - {"TypeAdapter"}):
+            function = self._functions.pop(0)
+            if self._is_only_called(function):
+                continue
+
+            label = f"the declaration of {function.__name__}"
+            with doubt_on_error(label):
+                if annotations := [*read_annotations(function).items()]:
+                    # Two functions may have the same name, so the digest includes any earlier part with this label.
+                    self._parts[label] = self.of_all("", self._parts.get(label), annotations)
+                    self._queue_hinted(find_hinted_globals(function))  # Another call may have sent them.
         return bool(self._pending_globals)
 
-    def _visit_hinted(self, names: Collection[str]) -> None:
-        """Visit the globals that annotations name, except those that cannot be sent."""
+    def _is_only_called(self, function: FunctionType) -> bool:
+        """Return whether a function is only ever called by its global name, so that no evaluator can get it."""
+        name = function.__name__
+        if name not in self._used_globals or any(name in _find_passed_globals(code) for code in self._codes):
+            return False
+        return function.__globals__.get(name) is function
+
+    def _queue_hinted(self, names: Collection[str]) -> None:
+        """Queue the globals that annotations name, except those that cannot be sent."""
         from .objects.pickling import try_dump  # imported here because cloudpickle is slow to import
 
         main = vars(sys.modules["__main__"])
+        sends_state = not self._scope.is_stateless
         for name in sorted(names):
-            if (id(main), name) not in self._visited and try_dump(main[name], not self._scope.is_stateless):
-                self._visit(main, name)
+            if (id(main), name) not in self._ever_queued and try_dump(main[name], sends_state):
+                self._queue_global(main, name)
 
-    def _add_settings(self) -> bool:
+    def _queue_settings(self) -> bool:
         """Queue the globals that the user's modules pass to calls on import, as in `random.seed(SEED)`.
 
         Return whether any globals are queued.
         """
-        for name, source in sorted(read_loaded_sources(self._loaded.keys() - {self._scope.task_module}).items()):
+        for name, source in sorted(read_loaded_sources(self._module_labels.keys() - {self._scope.task_module}).items()):
             namespace = attributes_of(sys.modules[name])
-            used = _names_in_calls(source.text)
-            self._names |= {"argv"}.intersection(used)  # Reading `sys.argv` makes the command line count.
-            for variable in used:
-                # Only simple values count. `self` is just a default that is not a simple value.
-                if type(namespace.get(variable, self)) in ATOMS:
-                    self._visit(namespace, variable)
+            used_names = _names_in_calls(source.text)
+            if "argv" in used_names:  # Reading `sys.argv` makes the command line count.
+                self._names.add("argv")
+            for variable in used_names:
+                if variable in namespace and type(namespace[variable]) in ATOMS:  # Only simple values count.
+                    self._queue_global(namespace, variable)
         return bool(self._pending_globals)
 
-    def _reach(self, namespace: dict[str, Any]) -> bool:
+    def _record_namespace(self, namespace: dict[str, Any]) -> bool:
         """Record that code from this namespace is used, and return whether it is the user's own code.
 
         A compiled extension that the user has built counts as a library, but the digest of its file becomes a part.
@@ -467,11 +517,11 @@ class _CodeWalker(Digester):
         if name == "__main__" and self._scope.task_module != name:
             return True
         if name == "__main__" or (isinstance(path, str) and modules.is_own(name, path, self._package)):
-            self._loaded[name] = self._label(namespace)
+            self._module_labels[name] = self._label(namespace)
             return True
 
         # Anything else is a library.
-        self._packages.add(name.partition(".")[0])
+        self._libraries.add(name.partition(".")[0])
         label = f"the compiled module {name}"
         if isinstance(path, str) and label not in self._parts and modules.is_own_extension(name, path):
             self._parts[label] = digest_of_file(path)
@@ -479,14 +529,20 @@ class _CodeWalker(Digester):
 
     def _label(self, namespace: dict[str, Any]) -> str:
         """Return a name for a namespace that is the same in the submitter and in the pool."""
-        if id(namespace) not in self._labels:
-            name = str(namespace.get("__name__"))
-            if attributes_of(module := sys.modules.get(name)) is not namespace:
-                name = f"{name} ({len(self._labels)})"  # The namespace is not a module's, so its name may be taken.
-            elif name == self._scope.task_module:
-                name = _name_of(module)
-            self._labels[id(namespace)] = "the script" if name == "__main__" else name
-        return self._labels[id(namespace)]
+        if id(namespace) in self._labels:
+            return self._labels[id(namespace)]
+
+        label = str(namespace.get("__name__"))
+        module = sys.modules.get(label)
+        if attributes_of(module) is not namespace:
+            label = f"{label} ({len(self._labels)})"  # The namespace is not a module's, so its name may be taken.
+        elif label == self._scope.task_module:
+            label = _name_of(module)
+        if label == "__main__":
+            label = "the script"
+
+        self._labels[id(namespace)] = label
+        return label
 
     def _add_sources(self) -> None:
         """Add a part for the source of each of the user's modules that the code can reach, and for the command line.
@@ -494,42 +550,63 @@ class _CodeWalker(Digester):
         The command line counts only if the code may read it. Raises Doubt if a source cannot be read, or if a module
         may run any code.
         """
-        sources = self._scope.read({*self._loaded, *self._imported} - {"__main__"})
-        roots: Sources = {}  # the modules whose code was reached
-        for name, label in self._loaded.items():
-            source = script() if name == "__main__" else sources.get(name)
-            if source is None:
-                raise Doubt(f"the source of {label} cannot be read")
-            roots[label] = Source(source.path, _normalize_source(source.text))
+        sources = self._scope.read({*self._module_labels, *self._late_imports} - {"__main__"})
+        roots = self._select_reached_sources(sources)
 
         # The functions of modules that are imported only when the job runs were not visited, so search their text.
-        late_sources = modules.collect_reachable({}, self._imported, sources, self._package)
+        late_sources = modules.collect_reachable({}, self._late_imports, sources, self._package)
         for name, source in sorted(late_sources.items()):
             if match := _OPAQUE_IMPORT.search(_normalize_source(source.text)):
                 raise Doubt(f"the module {name} uses {match[1].decode()}, so it may run any code")
 
         # Add all that these modules import. A pickle may name any module, so all modules count if the code loads one.
-        loads_pickles = _UNPICKLERS & (self._packages | self._imported) or "read_pickle" in self._names
-        reached = (
-            late_sources
-            | modules.collect_reachable(roots, (), sources, self._package)
-            | (sources if loads_pickles and self._scope.has_bundle else {})
-        )
+        reached = late_sources | modules.collect_reachable(roots, (), sources, self._package)
+        loads_pickles = _UNPICKLERS & (self._libraries | self._late_imports) or "read_pickle" in self._names
+        if loads_pickles and self._scope.has_bundle:
+            reached |= sources
         for name, source in reached.items():
             self._parts[f"the module {name}"] = sha256(_normalize_source(source.text)).digest()
 
-        # The command line counts if the reached code, or a module that is imported late, seems to read it.
-        uses_argv = not self._names.isdisjoint({"argv", "parse_args", "parse_known_args"})
-        if self._scope.has_argv and (
-            uses_argv or any(re.search(b"argv|parse_", late_source.text) for late_source in late_sources.values())
-        ):
+        if self._scope.has_argv and self._may_read_argv(late_sources):
             self._parts["the command line"] = self.digest(sys.argv[1:])
+
+    def _select_reached_sources(self, sources: Sources) -> Sources:
+        """Return the normalized source of each module whose code was reached, by its label. Raises Doubt."""
+        reached: Sources = {}
+        for name, label in self._module_labels.items():
+            source = script() if name == "__main__" else sources.get(name)
+            if source is None:
+                raise Doubt(f"the source of {label} cannot be read")
+            reached[label] = Source(source.path, _normalize_source(source.text))
+        return reached
+
+    def _may_read_argv(self, late_sources: Sources) -> bool:
+        """Return whether the reached code, or a module that it imports late, seems to read the command line."""
+        if not self._names.isdisjoint({"argv", "parse_args", "parse_known_args"}):
+            return True
+        return any(re.search(b"argv|parse_", source.text) for source in late_sources.values())
+
+
+def _check_hidden_uses(code: CodeType, namespace: dict[str, Any]) -> None:
+    """Raise Doubt if a function with the globals `namespace` can reach code or variables without naming them."""
+    loaded_globals, names = _names_in(code)
+    # A builtin such as `eval` does not count if a global of the same name hides it.
+    opaque_builtins = _OPAQUE_BUILTINS.intersection(loaded_globals).difference(namespace)
+    opaque_names = opaque_builtins | (_OPAQUE_NAMES & names)
+    if opaque_names or {"sys", "modules"} <= names:
+        name = min(opaque_names, default="sys.modules")
+        raise Doubt(f"{code.co_qualname} uses {name}, so it may run any code or read any variable")
+
+    if {"sys", "path"} <= names:
+        missing = [name for name in imports_of(code) if not _can_import(name)]
+        if missing:
+            raise Doubt(f"{code.co_qualname} imports {min(missing)} from a directory that it adds to sys.path")
 
 
 def digest_of_file(path: str) -> bytes:
     """Return the digest of a file's contents. A large file is read again only if its size or its times change."""
     status = os.stat(path)
-    if status.st_size < 1 << 20:
+    if status.st_size < 1 << 20:  # `__wrapped__` bypasses the cache.
         return _read_digest.__wrapped__(path, ())
     return _read_digest(path, (status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns))
 
@@ -563,14 +640,20 @@ def _can_import(name: str) -> bool:
 @lru_cache(maxsize=10_000)
 def _names_in_calls(text: bytes) -> tuple[str, ...]:
     """Return the variable and attribute names in the calls that a module makes only for their side effects."""
-    with suppress(SyntaxError, ValueError):
-        nodes = (child for node in ast.parse(text).body if isinstance(node, ast.Expr) for child in ast.walk(node))
-        return tuple(
-            child.id if isinstance(child, ast.Name) else child.attr
-            for child in nodes
-            if isinstance(child, ast.Name | ast.Attribute)
-        )
-    return ()
+    try:
+        tree = ast.parse(text)
+    except SyntaxError, ValueError:
+        return ()
+
+    names = []
+    expressions = [statement for statement in tree.body if isinstance(statement, ast.Expr)]
+    for expression in expressions:
+        for node in ast.walk(expression):
+            if isinstance(node, ast.Name):
+                names.append(node.id)
+            elif isinstance(node, ast.Attribute):
+                names.append(node.attr)
+    return tuple(names)
 
 
 def _is_class_with_factory(value: Any) -> bool:
@@ -629,7 +712,9 @@ def _digest_of_constant(value: Any) -> bytes:
         return combine_digests("tuple", map(_digest_of_constant, value))
     if isinstance(value, frozenset):
         return combine_digests("set", sorted(map(_digest_of_constant, value)))
-    return combine_digests(hex(value) if type(value) is int else ascii(value), ())
+    if type(value) is int:  # Python refuses to print very large integers as decimals.
+        return combine_digests(hex(value), ())
+    return combine_digests(ascii(value), ())
 
 
 @lru_cache(maxsize=10_000)

@@ -1,9 +1,12 @@
-"""The pickles and digests of a program's objects.
+"""Turns a program's objects into pickles, which workers load, and into digests, which show whether they have changed.
+
+The program pickles a call with `pickling`, and the worker loads it with `unpickling`. The worker pickles the result
+with keys in place of the program's classes, and `namesakes` finds these classes again.
 
 | module | what it does |
 |---|---|
 | `pickling`, `unpickling` | pickle a call so that the program's globals behave as in a process of its own |
-| `reducers`, `definitions` | send the definitions that cloudpickle cannot send |
+| `reducers`, `definitions`, `classes` | send the definitions that cloudpickle cannot send, or sends incompletely |
 | `bytecode`, `old_bytecode` | label bytecode with its Python, and never load the bytecode of another Python |
 | `imported` | sends the objects that the script has imported by their names |
 | `generators` | gives each worker its own seed for a global generator that has none |

@@ -109,6 +109,7 @@ def _dump_code(code: CodeType, filename: str) -> bytes:
 
 
 def _load_marshalled(data: bytes, /, **options: Any) -> Any:
+    """Do what `marshal.loads` does, but return a stand-in for code that has the label of another Python."""
     _, marker, label = bytes(data).rpartition(_MARKER)
     if marker:
         tag, *variables = label.decode().split()
@@ -118,6 +119,7 @@ def _load_marshalled(data: bytes, /, **options: Any) -> Any:
 
 
 def _find_type(find: Callable[[str], type], name: str) -> Any:
+    """Wrap cloudpickle's function that finds a built-in type, so that `_build_code` creates the code objects."""
     return _build_code if name == "CodeType" else find(name)
 
 

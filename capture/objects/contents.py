@@ -39,8 +39,10 @@ class _Opaque(Exception):
 
 def is_own_module(name: object) -> bool:
     """Return whether this is the name of an imported module that the user has written."""
-    path = attributes_of(sys.modules.get(name) if type(name) is str else None).get("__file__")
-    return type(path) is str and is_own(str(name), path, "")
+    if type(name) is not str:
+        return False
+    path = attributes_of(sys.modules.get(name)).get("__file__")
+    return type(path) is str and is_own(name, path, "")
 
 
 def is_importable(module: str) -> bool:
@@ -56,8 +58,14 @@ def is_generator(value: object) -> bool:
 
 def has_chosen_seed(generator: object) -> bool | None:
     """Return whether a generator has its seed from the user, or None if it does not show that."""
-    entropy = getattr(getattr(getattr(generator, "bit_generator", None), "seed_seq", None), "entropy", None)
-    return None if entropy is None else not (type(entropy) is int and entropy >> 96)
+    bit_generator = getattr(generator, "bit_generator", None)
+    seed_sequence = getattr(bit_generator, "seed_seq", None)
+    entropy = getattr(seed_sequence, "entropy", None)
+    if entropy is None:
+        return None
+
+    is_from_system = type(entropy) is int and entropy >> 96  # Without a seed, NumPy draws 128 random bits.
+    return not is_from_system
 
 
 def holds_data(cls: type) -> bool:
@@ -102,7 +110,7 @@ class Contents(Digester):
 
     def __init__(self, key: Key, value: Any, homes: Mapping[int, Key], is_rough: bool = False) -> None:
         """Compute the digest of `value` as `result`. `homes` has the home of each object by its `id`."""
-        super().__init__(False)
+        super().__init__(ignores_order=False)
         self.references: dict[int, Key] = {}  # the homes of the objects that count only as references, by `id`
         self.process_objects: dict[int, object] = {}  # the objects that belong to their process
         self.code: list[Any] = []  # the functions, classes and modules
@@ -113,7 +121,7 @@ class Contents(Digester):
         self.key = key
         self._homes = homes
         self._is_rough = is_rough
-        self._library_depth = 0
+        self._library_depth = 0  # how many objects of libraries enclose the part that is being digested
 
         try:
             self.result = ABSENT if value is MISSING else self.digest(value)[:16]
@@ -126,10 +134,14 @@ class Contents(Digester):
         cls = type(value)
         # A library's function, or any object whose home is at another key, counts only as a reference to its home.
         # CACHE is the type of a function that is wrapped in `functools.cache`.
-        home = key_by_name(value) if cls is FunctionType or cls is CACHE else None
+        home = None
+        if cls is FunctionType or cls is CACHE:
+            home = key_by_name(value)
         if home is not None and not is_own_module(home[0]) and home != self.key:
             return combine_digests(f"library {home}", ())
-        if (home := home or self._homes.get(id(value))) is not None and home != self.key:
+
+        home = home or self._homes.get(id(value))
+        if home is not None and home != self.key:
             self.references[id(value)] = home
             return combine_digests(f"at {home}", ())
 
@@ -155,24 +167,14 @@ class Contents(Digester):
         library, it raises `_Opaque` instead, so that the whole enclosing object counts only by its type.
         """
         cls = type(value)
-        digest = None
-
-        # A memory-mapped array counts by its file and shape. A view of an array that has a home counts by its layout.
-        if cls.__module__ == "numpy" and cls.__name__ in ("memmap", "ndarray"):
-            if getattr(value, "filename", None) is not None or (self._is_rough and not value.dtype.hasobject):
-                return combine_digests(f"mapped {getattr(value, 'filename', '')} {value.dtype} {value.shape}", ())
-            self.containers += [value] if value.size <= WATCHED_MAX else []
-            self.arrays.append(value)
-            if (home := self._homes.get(id(value.base))) is not None and type(value.base) is cls:
-                self.arrays.append(value.base)
-                layout = value.ctypes.data - value.base.ctypes.data, value.shape, value.strides, str(value.dtype)
-                return combine_digests(f"view of {home} {layout}", [self.digest(value.base)])
-
+        is_array = cls.__module__ == "numpy" and cls.__name__ in ("memmap", "ndarray")
+        if is_array and (array_digest := self._digest_array_by_layout(value)) is not None:
+            return array_digest
         if cls is CACHE:  # the type of a function that is wrapped in `functools.cache`
             self.code.append(value)
 
-        # Digest what pickle would save. If that fails, forget what was found inside the object. Meanwhile,
-        # `_library_depth` counts the objects of libraries that enclose the parts being digested.
+        # Digest what pickle would save. If that fails, forget what was found inside the object.
+        digest = None
         is_library = not holds_data(cls)
         saved_findings = (dict(self.references), dict(self.process_objects))
         self._library_depth += is_library
@@ -186,18 +188,46 @@ class Contents(Digester):
         finally:
             self._library_depth -= is_library
 
-        # Note the class of the user's own object, and the containers in which a change would show.
         if not is_library:
-            self.code.append(cls)
-            attributes = getattr(value, "__dict__", None)
-            self.containers += [attributes] if isinstance(attributes, dict) else []
-            self.containers += [value] if isinstance(value, CONTAINERS) and len(value) <= WATCHED_MAX else []
-
-        if digest is None and self._library_depth:
+            self._record_user_object(value)
+        if digest is not None:
+            return digest
+        if self._library_depth:
             raise _Opaque
-        if digest is None:  # The user's functions in it, as in a decorator's wrapper, still run in the worker.
-            self.code += [attribute for attribute in _attributes(value) if type(attribute) is FunctionType]
-        return digest or self._digest_by_type(value)
+
+        # The user's functions in the object, as in a decorator's wrapper, still run in the worker.
+        self.code += [attribute for attribute in _attributes(value) if type(attribute) is FunctionType]
+        return self._digest_by_type(value)
+
+    def _digest_array_by_layout(self, array: Any) -> bytes | None:
+        """Record a NumPy array, and return its digest if its items do not count. Otherwise return None.
+
+        A memory-mapped array counts by its file and shape. A view of an array that has a home counts by its layout.
+        """
+        is_mapped = getattr(array, "filename", None) is not None
+        if is_mapped or (self._is_rough and not array.dtype.hasobject):
+            return combine_digests(f"mapped {getattr(array, 'filename', '')} {array.dtype} {array.shape}", ())
+
+        if array.size <= WATCHED_MAX:
+            self.containers.append(array)
+        self.arrays.append(array)
+
+        home = self._homes.get(id(array.base))
+        if home is None or type(array.base) is not type(array):
+            return None
+        self.arrays.append(array.base)
+        offset_bytes = array.ctypes.data - array.base.ctypes.data
+        layout = offset_bytes, array.shape, array.strides, str(array.dtype)
+        return combine_digests(f"view of {home} {layout}", [self.digest(array.base)])
+
+    def _record_user_object(self, value: Any) -> None:
+        """Record the class of an object that holds the user's data, and the containers in which a change would show."""
+        self.code.append(type(value))
+        attributes = getattr(value, "__dict__", None)
+        if isinstance(attributes, dict):
+            self.containers.append(attributes)
+        if isinstance(value, CONTAINERS) and len(value) <= WATCHED_MAX:
+            self.containers.append(value)
 
     def _digest_by_type(self, value: object) -> bytes:
         self.process_objects[id(value)] = value
@@ -212,48 +242,58 @@ class Contents(Digester):
         if isinstance(value, ModuleType):
             return combine_digests(f"module {get_stored_name(str(attributes_of(value).get('__name__')))}", ())
         if isinstance(value, type):
-            # A class of the script counts by its bases and attributes. Of the special attributes, only methods count.
-            members = [item for item in vars(value).items() if item[0][:2] != "__" or type(item[1]) is FunctionType]
             name = f"{value.__module__}:{value.__qualname__}"
-            return (
-                self.of_all(name, value.__bases__, *members)
-                if value.__module__ == "__main__"
-                else combine_digests(name, ())
-            )
+            if value.__module__ != "__main__":
+                return combine_digests(name, ())
+            # A class of the script counts by its bases and attributes. Of the special attributes, only methods count.
+            members = [item for item in vars(value).items() if _is_counted_member(*item)]
+            return self.of_all(name, value.__bases__, *members)
+
         # A `singledispatch` function counts by its implementations.
         if (table := dispatch_table(value)) is not None:
             return self.of_all("dispatch", *table.items())
 
-        # Any other function counts by its name, defaults, closure and attributes. In the script, its globals count too.
+        # Any other function counts by its name, its attributes and its other parts.
         code = drop_random_hash(value.__code__)
-        namespace = value.__globals__
-        module = namespace.get("__name__")
-        parts: list[Any] = [value.__defaults__, value.__kwdefaults__, *map(cell_value, value.__closure__ or ())]
+        parts = _list_function_parts(value, code)
         self.containers.append(vars(value))
+        module = str(value.__globals__.get("__name__"))
+        name = f"{get_stored_name(module)}:{code.co_qualname} {_count_earlier_namesakes(module, code)}"
+        return self.of_all(name, vars(value), *parts)
 
-        if module == "__main__":
-            names = sorted({name for inner_code in codes_in(code) for name in inner_code.co_names} & namespace.keys())
-            parts += [(name, namespace[name]) for name in names]
-        # The bytecode counts too in the script, and for a function without a real name. Any other function of a module
-        # is the same in both processes, even if its bytecode is not, as under pytest.
-        if module == "__main__" or code.co_name in ("<lambda>", "_"):
-            constants = (
-                [constant for constant in inner_code.co_consts if type(constant) is not type(code)]
-                for inner_code in codes_in(code)
-            )
-            parts += [[(inner_code.co_code, inner_code.co_names) for inner_code in codes_in(code)], *constants]
-        return self.of_all(
-            f"{get_stored_name(str(module))}:{code.co_qualname} {_count_earlier_namesakes(str(module), code)}",
-            vars(value),
-            *parts,
-        )
+
+def _is_counted_member(name: str, value: object) -> bool:
+    return name[:2] != "__" or type(value) is FunctionType
+
+
+def _list_function_parts(function: FunctionType, code: CodeType) -> list[Any]:
+    """Return a function's defaults and closure, and its globals and bytecode if they count. `code` is its code."""
+    parts: list[Any] = [function.__defaults__, function.__kwdefaults__, *map(cell_value, function.__closure__ or ())]
+    namespace = function.__globals__
+    is_in_script = namespace.get("__name__") == "__main__"
+    if is_in_script:
+        names = {name for inner_code in codes_in(code) for name in inner_code.co_names}
+        parts += [(name, namespace[name]) for name in sorted(names & namespace.keys())]
+
+    # A function of a module that has a real name is the same in both processes, even if its bytecode is not, as under
+    # pytest.
+    if is_in_script or code.co_name in ("<lambda>", "_"):
+        parts.append([(inner_code.co_code, inner_code.co_names) for inner_code in codes_in(code)])
+        for inner_code in codes_in(code):
+            parts.append([constant for constant in inner_code.co_consts if type(constant) is not CodeType])
+    return parts
 
 
 @lru_cache(maxsize=10_000)
 def _count_earlier_namesakes(module: str, code: CodeType) -> int:
     """Return how many functions of the same name precede a function in its file, as in the branches of an `if`."""
-    source = sources_of({module: sys.modules[module]}).get(module) if is_own_module(module) else None
-    lines = source.text.splitlines()[: code.co_firstlineno - 1] if source is not None else []
+    if not is_own_module(module):
+        return 0
+    source = sources_of({module: sys.modules[module]}).get(module)
+    if source is None:
+        return 0
+
+    lines = source.text.splitlines()[: code.co_firstlineno - 1]
     return len(re.findall(rb"\bdef +%s\(" % re.escape(code.co_name.encode()), b"\n".join(lines)))
 
 
@@ -279,7 +319,8 @@ class _BuiltinPickler(pickle.Pickler):
 
 def _digest_builtin_data(value: Any) -> bytes | None:
     """Return the digest of a large container quickly, or None if it holds more than numbers, strings and containers."""
-    pickler = _BuiltinPickler(file := io.BytesIO(), pickle.HIGHEST_PROTOCOL)
+    file = io.BytesIO()
+    pickler = _BuiltinPickler(file, pickle.HIGHEST_PROTOCOL)
     pickler.fast = True  # Without the memo, the pickle does not depend on which equal strings are one object.
     with suppress(pickle.PicklingError, ValueError, TypeError):
         pickler.dump(sorted(value) if isinstance(value, set | frozenset) else value)

@@ -27,7 +27,10 @@ class Unresolved(NamedTuple):
 
 def is_importable(value: Any) -> bool:
     """Return whether a worker process finds a definition by importing its module."""
-    target: object = None if value.__module__ == "__main__" else sys.modules.get(value.__module__)
+    if value.__module__ == "__main__":
+        return False
+
+    target: object = sys.modules.get(value.__module__)
     for name in getattr(value, "__qualname__", value.__name__).split("."):
         target = getattr(target, name, None)
     return target is value
@@ -46,9 +49,10 @@ def dispatcher_state(function: Any) -> tuple[list[tuple[type, Any]], dict[str, A
 
 
 def set_dispatcher(function: Any, state: tuple[Sequence[tuple[type, Any]], Mapping[str, Any]]) -> None:
-    for cls, implementation in state[0]:
+    implementations, attributes = state
+    for cls, implementation in implementations:
         function.register(cls, implementation)
-    for name, value in state[1].items():
+    for name, value in attributes.items():
         setattr(function, name, value)
 
 
@@ -67,20 +71,20 @@ def parameter_source(parameter: Any, values: list[Any]) -> str:
     `run_statement` provides.
     """
 
-    def read(value: object) -> str:
+    def refer_to(value: object) -> str:
         values.append(value)
         return f"__value__({len(values) - 1})"
 
     source = _STARS[type(parameter).__name__] + str(parameter.__name__)
     if type(parameter) is typing.TypeVar:
         if constraints := lazy_value(parameter, "__constraints__"):
-            # Constraints that cannot be evaluated are repeated, because a `TypeVar` needs at least two.
-            choices = [constraints] * 2 if isinstance(constraints, Unresolved) else constraints
-            source += f": ({', '.join(map(read, choices))},)"
+            if isinstance(constraints, Unresolved):
+                constraints = [constraints] * 2  # A `TypeVar` needs at least two.
+            source += f": ({', '.join(map(refer_to, constraints))},)"
         elif (bound := lazy_value(parameter, "__bound__")) is not None:
-            source += f": {read(bound)}"
+            source += f": {refer_to(bound)}"
     if parameter.has_default():
-        source += f" = {read(lazy_value(parameter, '__default__'))}"
+        source += f" = {refer_to(lazy_value(parameter, '__default__'))}"
     return source
 
 
@@ -88,7 +92,9 @@ def alias_source(alias: Any) -> tuple[str, list[Any]]:
     """Return the `type` statement of an alias, and the values that the statement reads."""
     values = [lazy_value(alias, "__value__")]
     parameters = ", ".join(parameter_source(parameter, values) for parameter in alias.__type_params__)
-    return f"type {alias.__name__}{parameters and f'[{parameters}]'} = __value__(0)", values
+    if parameters:
+        parameters = f"[{parameters}]"
+    return f"type {alias.__name__}{parameters} = __value__(0)", values
 
 
 def run_statement(source: str, module: str, values: list[Any]) -> Any:
@@ -109,18 +115,23 @@ def run_parameter(source: str, module: str, values: list[Any]) -> Any:
 
 
 def set_values(definition: object, state: tuple[list[Any], list[Any]]) -> None:
-    state[0][:] = state[1]
+    """Fill the list from which a `type` statement reads its lazy values."""
+    lazy_values, values = state
+    lazy_values[:] = values
 
 
 def define(key: str, make: Callable[..., Any], *arguments: Any) -> Any:
     """Return the definition that has this key. It is made only once for a program, because it is compared with `is`."""
     definitions = unpickling.current_definitions()
-    return definitions[key] if key in definitions else definitions.setdefault(key, make(*arguments))
+    if key in definitions:
+        return definitions[key]
+    return definitions.setdefault(key, make(*arguments))
 
 
 def key_of(value: object) -> str:
     """Return the key that identifies a definition in the pickles of calls and results."""
-    return (_sent.get(id(value)) or _sent.setdefault(id(value), (value, namesakes.new_key(value))))[1]
+    _, key = _sent.get(id(value)) or _sent.setdefault(id(value), (value, namesakes.new_key(value)))
+    return key
 
 
 def definition_of(key: str) -> Any:

@@ -77,7 +77,9 @@ class Digester(ABC):
             return sha256(b"=" + ascii(value).encode()).digest()
 
         if (cached := self._seen.get(id(value))) is not None:
-            return cached[1]
+            _, digest = cached
+            return digest
+
         # Store a placeholder first, which a value that contains itself gets for that reference.
         self._seen[id(value)] = value, combine_digests(f"cycle {len(self._seen)}", ())
         digest = self._of_object(value)
@@ -100,7 +102,9 @@ class Digester(ABC):
         if cls is dict or cls is MappingProxyType:
             items = [self.of_all("item", key, item) for key, item in [*value.items()]]
             self.has_order |= len(items) > 1
-            return combine_digests(cls.__name__, sorted(items) if self._ignores_order else items)
+            if self._ignores_order:
+                items.sort()
+            return combine_digests(cls.__name__, items)
         if cls is set or cls is frozenset:
             return combine_digests(cls.__name__, sorted(map(self.digest, value)))
         if cls.__module__ == "numpy" and isinstance(value, sys.modules["numpy"].number):  # such as `numpy.float64`
@@ -111,7 +115,8 @@ class Digester(ABC):
         if cls is FunctionType or issubclass(cls, type | ModuleType):
             return self.of_code(value)
         if cls is object:
-            return combine_digests(f"sentinel {self.sentinels.setdefault(id(value), len(self.sentinels))}", ())
+            number = self.sentinels.setdefault(id(value), len(self.sentinels))
+            return combine_digests(f"sentinel {number}", ())
         if issubclass(cls, _IGNORED) or any(value is stream for stream in (sys.stdout, sys.stderr)):
             return combine_digests("ignored", ())
         if name := global_generator(value):  # a library's shared random generator, which counts by its name
@@ -143,15 +148,17 @@ class Digester(ABC):
         Only the forward references that hold code or globals, and the definitions that are sent by value, need this.
         """
         cls = type(value)
-        if cls is ForwardRef:
-            if value.__globals__ or value.__code__:
-                names = value.__extra_names__
-                return self.of_all("forward reference", value.__forward_arg__, value.__forward_module__, names)
-        elif cls in (NewType, TypeAliasType) and self.sends_definitions and not definitions.is_importable(value):
-            # A type alias counts by its `type` statement and the values that this statement reads.
-            parts = (value.__name__, value.__supertype__) if cls is NewType else definitions.alias_source(value)
-            # Note the definition for reused results that refer to it. `record_class` returns the digest unchanged.
-            return namesakes.record_class(value, self.of_all(cls.__name__, *parts))
+        if cls is ForwardRef and (value.__globals__ or value.__code__):
+            names = value.__extra_names__
+            return self.of_all("forward reference", value.__forward_arg__, value.__forward_module__, names)
+
+        if cls in (NewType, TypeAliasType) and self.sends_definitions and not definitions.is_importable(value):
+            if cls is NewType:
+                digest = self.of_all("NewType", value.__name__, value.__supertype__)
+            else:  # A type alias counts by its `type` statement and the values that this statement reads.
+                digest = self.of_all("TypeAliasType", *definitions.alias_source(value))
+            # Record the definition for reused results that refer to it. `record_class` returns the digest unchanged.
+            return namesakes.record_class(value, digest)
         return None
 
     def _of_library_object(self, value: Any) -> bytes | None:
@@ -162,40 +169,24 @@ class Digester(ABC):
         cls = type(value)
         match cls.__module__.partition(".")[0], cls.__name__:
             case "numpy", "ndarray" | "memmap":
-                if value.dtype.hasobject:
-                    return self.of_all("array", repr(value.dtype), value.shape, value.tolist())
-                # Hash the raw bytes ("u1") in C order. `flags.fnc` is true for an array that is only in Fortran order.
-                data = sys.modules["numpy"].ascontiguousarray(value).reshape(-1).view("u1")
-                self.has_order |= value.flags.fnc  # A pickle keeps Fortran's order, and compiled code sees it.
-                order = " F" if value.flags.fnc and not self._ignores_order else ""
-                return combine_digests(f"array {value.dtype.descr} {value.shape}{order}", [sha256(data).digest()])
+                return self._of_array(value)
             case "pandas", "DataFrame":
                 columns = [self._of_column(value.iloc[:, index]) for index in range(value.shape[1])]
-                return combine_digests(
-                    "frame", [self.of_all("labels", value.columns, value.index, value.attrs), *columns]
-                )
+                labels = self.of_all("labels", value.columns, value.index, value.attrs)
+                return combine_digests("frame", [labels, *columns])
             case "pandas", "Series":
-                return combine_digests(
-                    "series", [self.of_all("", value.name, value.index, value.attrs), self._of_column(value)]
-                )
+                labels = self.of_all("", value.name, value.index, value.attrs)
+                return combine_digests("series", [labels, self._of_column(value)])
             case "pandas", name if name.endswith("Index"):
                 labels = self.of_all("labels", [*value.names], getattr(value, "freqstr", None))
                 return combine_digests("index", [labels, self._of_column(value)])
             case "polars", "DataFrame":
                 return self.of_all("polars", str(value.schema), [*value.to_dict(as_series=False).items()])
-            case "torch", "Tensor" | "Parameter" if str(value.layout) == "torch.strided" and not (
-                value.is_quantized or value.is_meta or value.is_nested
-            ):
-                # Hash the bytes of an ordinary dense tensor, from a contiguous copy on the CPU.
-                torch = sys.modules["torch"]
-                layout = (cls, value.dtype, value.shape, value.stride(), value.device)
-                flat = torch.empty(value.numel(), dtype=value.dtype, device="cpu").copy_(value.detach().reshape(-1))
-                data = sha256(flat.view(torch.uint8).numpy() if len(flat) else b"").digest()
-                return self.of_all(str(layout), data, value.requires_grad, value.is_leaf and value.grad, vars(value))
+            case "torch", "Tensor" | "Parameter" if _is_dense_tensor(value):
+                return self._of_tensor(value)
             case "builtins", "sentinel":
-                return namesakes.record_class(
-                    value, combine_digests(f"sentinel {value.__module__}.{value.__name__}", ())
-                )
+                digest = combine_digests(f"sentinel {value.__module__}.{value.__name__}", ())
+                return namesakes.record_class(value, digest)
             case "builtins", "lazy_import":  # The import has failed.
                 return combine_digests(repr(value), ())
             case "numba", _ if hasattr(value, "py_func"):
@@ -206,17 +197,49 @@ class Digester(ABC):
                 return self.of_all("task", value.function)
         return None
 
+    def _of_array(self, array: Any) -> bytes:
+        """Return the digest of a NumPy array, and update `has_order`."""
+        if array.dtype.hasobject:
+            return self.of_all("array", repr(array.dtype), array.shape, array.tolist())
+
+        data = sys.modules["numpy"].ascontiguousarray(array).reshape(-1).view("u1")  # the raw bytes, in C order
+        tag = f"array {array.dtype.descr} {array.shape}"
+        is_fortran_only = array.flags.fnc
+        self.has_order |= is_fortran_only  # A pickle keeps Fortran's order, and compiled code sees it.
+        if is_fortran_only and not self._ignores_order:
+            tag += " F"
+        return combine_digests(tag, [sha256(data).digest()])
+
+    def _of_tensor(self, tensor: Any) -> bytes:
+        """Return the digest of a dense tensor of PyTorch, from a contiguous copy on the CPU."""
+        torch = sys.modules["torch"]
+        layout = (type(tensor), tensor.dtype, tensor.shape, tensor.stride(), tensor.device)
+        flat = torch.empty(tensor.numel(), dtype=tensor.dtype, device="cpu").copy_(tensor.detach().reshape(-1))
+
+        data_hash = sha256()
+        if len(flat):
+            data_hash.update(flat.view(torch.uint8).numpy())
+        gradient = tensor.is_leaf and tensor.grad
+        return self.of_all(str(layout), data_hash.digest(), tensor.requires_grad, gradient, vars(tensor))
+
     def _of_column(self, column: Any) -> bytes:
+        """Return the digest of the values in a series or an index of pandas."""
         dtype = column.dtype
         if type(dtype).__module__.startswith("numpy"):
             return self.digest(column.to_numpy())
-        categories = (dtype.categories, dtype.ordered) if dtype.name == "category" else None
+
+        categories = None
+        if dtype.name == "category":
+            categories = dtype.categories, dtype.ordered
         return self.of_all("column", str(dtype), categories, column.to_numpy(dtype=object))
 
     def _of_reduced(self, value: Any) -> bytes:
         """Return the digest of the state that pickle would save."""
-        reduce = copyreg.dispatch_table.get(type(value))
-        reduced = value.__reduce_ex__(_PICKLE_PROTOCOL) if reduce is None else reduce(value)
+        if (reduce := copyreg.dispatch_table.get(type(value))) is not None:
+            reduced = reduce(value)
+        else:
+            reduced = value.__reduce_ex__(_PICKLE_PROTOCOL)
+
         if isinstance(reduced, str):  # Pickle would save only a name, but the object may wrap the user's function.
             module = sys.modules.get(getattr(value, "__module__", None) or "")
             wrapped = getattr(value, "__wrapped__", None)
@@ -233,4 +256,10 @@ class Digester(ABC):
     def _sort_attributes(self, state: Any) -> Any:
         """Return an object's attributes in a form in which their order does not count."""
         is_attributes = type(state) is dict and {str}.issuperset(map(type, state))
-        return ("attributes", sorted(state.items())) if is_attributes else state
+        if is_attributes:
+            return "attributes", sorted(state.items())
+        return state
+
+
+def _is_dense_tensor(tensor: Any) -> bool:
+    return str(tensor.layout) == "torch.strided" and not (tensor.is_quantized or tensor.is_meta or tensor.is_nested)

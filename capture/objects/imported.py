@@ -17,16 +17,21 @@ _digests: dict[Key, tuple[bytes, bytes]] = {}  # the latest fingerprint and dige
 
 def digest_of_imported(home: Key, fingerprint: bytes, value: Any) -> bytes:
     """Return the digest with which a worker compares its own object. It changes only with `fingerprint`."""
-    if _digests.get(home, (b"",))[0] != fingerprint:
-        _digests[home] = fingerprint, Contents(home, value, {}).result
-    return _digests[home][1]
+    cached_fingerprint, digest = _digests.get(home, (b"", b""))
+    if cached_fingerprint != fingerprint:
+        digest = Contents(home, value, {}).result
+        _digests[home] = fingerprint, digest
+    return digest
 
 
 def version_of_part(home: Key, value: Any) -> bytes:
     """Return bytes that change when a worker replaces a part of a module's value. A whole value needs none."""
-    if len(home) <= 2:
+    if len(home) <= 2:  # The key has only a module and the name of a global.
         return b""
-    return Contents(home, value, {}).result + Contents(home[:2], value_at(home[:2]), {}, is_rough=True).result
+
+    part_digest = Contents(home, value, {}).result
+    global_key = home[:2]
+    return part_digest + Contents(global_key, value_at(global_key), {}, is_rough=True).result
 
 
 def own_or_copy(arguments: tuple[Any, Key, bytes | None, bytes]) -> Any:
@@ -37,19 +42,26 @@ def own_or_copy(arguments: tuple[Any, Key, bytes | None, bytes]) -> Any:
     here. It only changes the fingerprint of the global, so that the worker looks the object up again.
     """
     copy, key, digest, _ = arguments
-    namespace = current_namespace()
-
-    # Without a copy, the worker must have the object: in its module, or among the `orphans`, which are the program's
-    # imported objects that their modules do not hold here.
     if digest is None:
-        # `import_module` is called only to load the module, so the value that is tested is the result of `value_at`.
-        if key not in namespace.orphans and (import_module(key[0]) and value_at(key, True)) is MISSING:
-            raise LookupError(f"the call uses {'.'.join(key)}, which the worker lacks")
-        return namespace.orphans[key] if key in namespace.orphans else value_at(key)
+        return _find_own_object(key)
 
     # Compare the worker's object with the digest only once.
+    namespace = current_namespace()
     if (key, digest) not in namespace.is_equal:
         with suppress(Exception, SystemExit):  # The copy serves if this process cannot import the module.
             import_module(key[0])
         namespace.is_equal[key, digest] = Contents(key, value_at(key), {}).result == digest
-    return local_value if namespace.is_equal[key, digest] and (local_value := value_at(key)) is not MISSING else copy
+
+    if namespace.is_equal[key, digest] and (local_value := value_at(key)) is not MISSING:
+        return local_value
+    return copy
+
+
+def _find_own_object(key: Key) -> Any:
+    """Return the worker's object with this key. Raises LookupError if the worker has none."""
+    orphans = current_namespace().orphans  # the program's imported objects that their modules do not hold here
+    if key not in orphans:
+        import_module(key[0])
+        if value_at(key, fills_caches=True) is MISSING:
+            raise LookupError(f"the call uses {'.'.join(key)}, which the worker lacks")
+    return orphans[key] if key in orphans else value_at(key)

@@ -52,33 +52,27 @@ def find(key: str, sent: Any) -> Any:
     Raises NotFound rather than guess between several classes.
     """
     classes = reached.get()
-    # A key consists of a random id, a digest and a name. The keys of earlier releases have no such spaces.
-    # Outside the reuse of a result, or with such an old key, the class that was sent is the answer.
-    if sent is not None and (classes is None or " " not in key):
+    has_name = " " in key  # A key consists of a random id, a digest and a name. Earlier releases had only the id.
+    is_reusing = classes is not None
+    if sent is not None and not (is_reusing and has_name):
         return sent
 
     hint = "compute the result again with reuse=False"
-    if " " not in key:
+    if not has_name:
         raise NotFound("an earlier version of Penstock has stored this result without the names of its classes", hint)
 
     # The candidates are the classes of that name which the reusing call has reached.
     _, digest, name = key.split(" ", 2)
-    candidates = (classes or {}).get(name, {})
-    if id(sent) in candidates:
+    candidates_by_id = (classes or {}).get(name, {})
+    if id(sent) in candidates_by_id:
         return sent
 
-    # Drop the classes that `dataclass(slots=True)` has replaced. Each entry is a class and its digest.
-    candidates = {
-        key: entry
-        for key, entry in candidates.items()
-        if not any(_replaces(candidate, entry[0]) for candidate, _ in candidates.values())
-    }
-    # Among several candidates, the digest decides. Without candidates, look for the name among the globals.
-    matches = (
-        [cls for cls, class_digest in candidates.values() if len(candidates) == 1 or class_digest == digest]
-        if candidates
-        else _find_global_classes(name)
-    )
+    candidates = _drop_replaced([*candidates_by_id.values()])
+    if candidates:  # Among several candidates, the digest decides.
+        matches = [cls for cls, class_digest in candidates if len(candidates) == 1 or class_digest == digest]
+    else:
+        matches = _find_global_classes(name)
+
     if len(matches) == 1:
         return matches[0]
     if sent is not None and not candidates:
@@ -88,9 +82,15 @@ def find(key: str, sent: Any) -> Any:
     raise NotFound(f"the result refers to {name.partition(':')[2]}, and this program {problem} of that name", hint)
 
 
+def _drop_replaced(candidates: list[tuple[Any, str]]) -> list[tuple[Any, str]]:
+    """Return these pairs of a class and its digest, without the classes that `dataclass(slots=True)` has replaced."""
+    return [(cls, digest) for cls, digest in candidates if not any(_replaces(other, cls) for other, _ in candidates)]
+
+
 def _replaces(cls: Any, draft: Any) -> bool:
     """Return whether `dataclass(slots=True)` has made `cls` from `draft`, to which its methods may still refer."""
-    class_dict, draft_dict = (getattr(owner, "__dict__", {}) for owner in (cls, draft))
+    class_dict = getattr(cls, "__dict__", {})
+    draft_dict = getattr(draft, "__dict__", {})
     is_copy = class_dict.get("__dataclass_fields__", cls) is draft_dict.get("__dataclass_fields__")
     return is_copy and "__slots__" in class_dict and "__slots__" not in draft_dict
 

@@ -9,6 +9,9 @@ The code relies on the tuples that cloudpickle's reducers return for functions a
 "The script" is the module `__main__`. A "stand-in" is a `Reduced(function, arguments)`, which unpickles as the result
 of that call. The "key" of an imported object is its module and the attributes that lead to it. The "state" is the
 globals of the program's own modules, which is sent apart from calls, starting at the "roots" that pickling has found.
+
+To "reduce" an object is to return how to pickle it, as `__reduce__` does: a function, its arguments, and optionally a
+state, two iterators, and a function that sets the state. NotImplemented leaves the object to the usual pickling.
 """
 
 import dis
@@ -36,7 +39,7 @@ from ...protocol.markers import MISPLACED, BaseHandle, is_task
 from ...sources.modules import attributes_of, codes_in
 from ..code.constants import ATOMS, LOOK_UPS, find_query_variables, global_generator, names_in_strings
 from ..code.hints import find_hinted_globals
-from ..code.statements import CACHE, has_identity, home_of
+from ..code.statements import CACHE, Key, has_identity, home_of
 from ..code.surroundings import imports_of
 from . import definitions, reducers, unpickling
 from .bytecode import reduce_code
@@ -83,7 +86,7 @@ class Findings:
         self.imports_tasks = False  # true if a copy of the globals of a task could not be pickled
         self.sends_mapped = sends_mapped
         self.writes_mapped = writes_mapped
-        self.given: Collection[int] = ()  # the ids of the arguments in the pickle that is being made
+        self.argument_ids: Collection[int] = ()  # the ids of the arguments in the pickle that is being made
         self.reseeded: set[int] = set()  # the ids of the generators that workers seed again
         self.evaluates_hints: Callable[[], bool] = lambda: False  # whether the function may evaluate annotations
         self._sent: set[str] = set()  # the globals that travel with the call, or that `collect_hinted` has tried
@@ -92,19 +95,20 @@ class Findings:
         self.modules: set[str] = set()  # the names of the modules that the call refers to
         self.main = vars(sys.modules["__main__"])  # the globals of the script
         # maps the `id` of a value to the mutable globals nested in that value, by name
-        self._inside: dict[int, dict[str, Any]] = {}
+        self._nested_globals: dict[int, dict[str, Any]] = {}
         # maps the `id` of a value to the value, which is thus kept alive, and its fingerprint
         self._fingerprints: dict[int, tuple[object, bytes]] = {}
-        self._is_trying = False  # true for the trial of `_looked_up`, which must not start another trial
-        self._imported: dict[int, Reduced] = {}  # the results of `imported`, by the `id` of the value
+        self._is_trying = False  # true for the trial of `_find_computed_globals`, which must not start another trial
+        self._imported: dict[int, Reduced] = {}  # the results of `replace_imported`, by the `id` of the value
 
     def fingerprint(self, value: object) -> bytes:
         """Return a hash or other short bytes that change whenever `value` changes.
 
-        A function's globals are not included. This also records in `_inside` which mutable globals of the script are
-        nested in the value.
+        A function's globals are not included. This also records in `_nested_globals` which mutable globals of the
+        script are nested in the value.
         """
-        if type(value) in _ATOMS and (type(value) is not int or value.bit_length() < 64):
+        is_large_int = type(value) is int and value.bit_length() >= 64
+        if type(value) in _ATOMS and not is_large_int:
             return repr(value).encode()
         if type(value) is ModuleType:
             return value.__name__.encode()
@@ -112,16 +116,17 @@ class Findings:
         if id(value) not in self._fingerprints:
             pickler = _Fingerprinter(self)
             self._fingerprints[id(value)] = value, pickler.digest(value)
-            # Find the mutable globals that the value contains. A tuple cannot change, but it may contain such a global.
+            # A tuple cannot change, but it may contain a mutable global.
             if not isinstance(value, _UNCHANGING) or isinstance(value, tuple):
                 memo = pickler.memo.copy()  # The memo has the id of every object that was pickled as part of the value.
-                nested = (
-                    (name, nested_value) for name, nested_value in self.main.copy().items() if id(nested_value) in memo
-                )
-                self._inside[id(value)] = {
-                    name: nested_value for name, nested_value in nested if not isinstance(nested_value, _UNCHANGING)
+                self._nested_globals[id(value)] = {
+                    name: variable
+                    for name, variable in self.main.copy().items()
+                    if id(variable) in memo and not isinstance(variable, _UNCHANGING)
                 }
-        return self._fingerprints[id(value)][1]
+
+        _, fingerprint = self._fingerprints[id(value)]
+        return fingerprint
 
     def globals_of(self, function: FunctionType, used: dict[str, Any]) -> tuple[dict[str, Any], dict[str, bytes]]:
         """Return the globals to send with a function of `__main__`, and a fingerprint (a hash) of each global.
@@ -129,37 +134,43 @@ class Findings:
         The result has the globals in `used`. It also has globals that are nested inside them, whose identity must be
         preserved, and globals that are named in a string, as in `frame.query("x > @LIMIT")`.
         """
-        # Add the globals that cloudpickle misses: the globals used in class bodies, in strings and through computed
-        # names.
-        variables = dict(used) | {
-            name: self.main[name] for name in _names_in_classes(function.__code__) if name in self.main
-        }
-        for name in names_in_strings(function.__code__) | _names_in_queries(function, variables):
-            with suppress(Exception):  # the word may not name a picklable global
-                self.fingerprint(self.main[name])
-                variables[name] = self.main[name]
-        variables |= self._looked_up(function.__code__)
-
-        # Replace imported objects and NumPy views with stand-ins, and add the globals that are nested in the values.
-        # Note the random generators that each worker will seed again.
+        variables = self._complete_globals(function, used)
         self.reseeded.update(id(variable) for variable in variables.values() if self.reseeds(variable))
+
+        # Replace imported objects and NumPy views with stand-ins.
         bases = [*self.main.values()]
-        variables = {name: self.imported(as_view(value, bases)) for name, value in variables.items()}
+        variables = {name: self.replace_imported(as_view(value, bases)) for name, value in variables.items()}
+
+        # Add the globals that are nested in the values, which `fingerprint` finds.
         for name, value in [*variables.items()]:
             try:
                 self.fingerprint(value)
             except Exception as error:  # pickling runs user code, which can raise anything
                 remedy = f"move {name} into a module that the script imports, or create it in an initializer"
                 raise pickle.PicklingError(f"{function.__name__} uses the global {name}: {error}; {remedy}") from error
-            variables |= {
-                name: self.imported(nested_value) for name, nested_value in self._inside.get(id(value), {}).items()
-            }
+            for nested_name, nested_value in self._nested_globals.get(id(value), {}).items():
+                variables[nested_name] = self.replace_imported(nested_value)
 
         # Unseeded random generators are wrapped, so that each worker seeds its copy.
         fingerprints = {name: self.fingerprint(value) for name, value in variables.items()}
         reseeded = {name: _reseed_on_load(variable) for name, variable in variables.items() if self.reseeds(variable)}
         self._sent.update(variables)
         return variables | reseeded, fingerprints
+
+    def _complete_globals(self, function: FunctionType, used: dict[str, Any]) -> dict[str, Any]:
+        """Return `used` with the globals that cloudpickle misses: in class bodies, in strings and by computed names."""
+        variables = dict(used)
+        for name in _names_in_classes(function.__code__):
+            if name in self.main:
+                variables[name] = self.main[name]
+
+        for name in names_in_strings(function.__code__) | _names_in_queries(function, variables):
+            with suppress(Exception):  # The word may not name a global that can be pickled.
+                self.fingerprint(self.main[name])
+                variables[name] = self.main[name]
+
+        variables |= self._find_computed_globals(function.__code__)
+        return variables
 
     def collect_hinted(self) -> list[Reduced]:
         """Return stand-ins that set the globals which string annotations name, if the call may evaluate them."""
@@ -170,10 +181,11 @@ class Findings:
 
         # A global that is sent may have annotations of its own, which name further globals.
         while names:
-            self._sent.add(name := min(names))
+            name = min(names)
+            self._sent.add(name)
             # The call may never evaluate this annotation. If it does, the worker raises a NameError.
             if (trial := try_dump(self.main[name], self.sends_state)) is not None:
-                value = self.imported(self.main[name])
+                value = self.replace_imported(self.main[name])
                 stand_ins.append(Reduced(unpickling.keep, (name, self.fingerprint(value), value)))
                 names |= trial._list_hinted()
             names -= self._sent
@@ -186,16 +198,17 @@ class Findings:
 
     def reseeds(self, value: Any) -> bool:
         """Return whether each worker gives this global a seed of its own."""
-        return is_generator(value) and id(value) not in self.given and is_unseeded(value)
+        return is_generator(value) and id(value) not in self.argument_ids and is_unseeded(value)
 
-    def _looked_up(self, code: CodeType) -> dict[str, Any]:
+    def _find_computed_globals(self, code: CodeType) -> dict[str, Any]:
         """Return the script's definitions and constants if a function may look them up by a computed name.
 
         Such a function uses `globals()` or `sys.modules[__name__]`. The result is empty for any other function, and if
         the state is not sent.
         """
         names = {name for inner_code in codes_in(code) for name in inner_code.co_names}
-        if not self.sends_state or self._is_trying or not ("globals" in names or {"modules", "__name__"} <= names):
+        computes_names = "globals" in names or {"modules", "__name__"} <= names
+        if not computes_names or not self.sends_state or self._is_trying:
             return {}
 
         # Take the public globals that a copy can replace, and that pass a trial pickling.
@@ -210,28 +223,40 @@ class Findings:
                     variables[name] = value
         return variables
 
-    def imported(self, value: Any) -> Any:
+    def replace_imported(self, value: Any) -> Any:
         """Return a stand-in that unpickles as the worker's own object if the script has imported `value`.
 
         Otherwise return `value`. Without `sends_state`, the worker uses a copy if its own object differs.
         """
-        # Only an object that a copy cannot replace needs a stand-in. `home_key` says from where it was imported.
-        if not has_identity(value) or (home_key := home_of(value)) is None:
+        if not has_identity(value):  # A copy does just as well.
+            return value
+        key = home_of(value)  # from where the script has imported it
+        if key is None:
             return value
 
         if id(value) not in self._imported:
-            # With a digest, a copy travels too, and the worker compares. Without one, the key becomes a root of the
-            # state.
-            digest = None
-            if not self.sends_state and home_key[0] != "sys":
-                with suppress(Exception):  # An object that cannot be pickled can only be the worker's own.
-                    digest = digest_of_imported(home_key, self.fingerprint(value), value)
-            if digest is None:
-                self.roots[home_key] = home_key
-            # These are the arguments of `own_or_copy`, which the worker calls when it unpickles the stand-in.
-            arguments = (None if digest is None else value), home_key, digest, version_of_part(home_key, value)
-            self._imported[id(value)] = Reduced(own_or_copy, (arguments,))
+            self._imported[id(value)] = self._make_imported_stand_in(value, key)
         return self._imported[id(value)]
+
+    def _make_imported_stand_in(self, value: Any, key: Key) -> Reduced:
+        """Return the stand-in for an imported object.
+
+        Either a copy and its digest travel too, which the worker compares with its own object, or the key becomes a
+        root of the state.
+        """
+        module = key[0]
+        digest = None
+        if not self.sends_state and module != "sys":
+            with suppress(Exception):  # An object that cannot be pickled can only be the worker's own.
+                digest = digest_of_imported(key, self.fingerprint(value), value)
+
+        if digest is None:
+            self.roots[key] = key
+            copy = None
+        else:
+            copy = value
+        arguments = copy, key, digest, version_of_part(key, value)
+        return Reduced(own_or_copy, (arguments,))
 
 
 def as_view(value: Any, candidates: Iterable[Any]) -> Any:
@@ -241,10 +266,12 @@ def as_view(value: Any, candidates: Iterable[Any]) -> Any:
         return value
     if not any(value.base is candidate for candidate in candidates):
         return value
-    if type(base := value.base) is not array_class or base.dtype.hasobject or not base.flags.c_contiguous:
+    base = value.base
+    if type(base) is not array_class or base.dtype.hasobject or not base.flags.c_contiguous:
         return value
-    # The tuple has the arguments of `numpy.ndarray`: shape, dtype, buffer, offset in bytes, and strides.
-    return Reduced(array_class, (value.shape, value.dtype, base, value.ctypes.data - base.ctypes.data, value.strides))
+
+    offset_bytes = value.ctypes.data - base.ctypes.data
+    return Reduced(array_class, (value.shape, value.dtype, base, offset_bytes, value.strides))
 
 
 def dump_function(function: Any, findings: Findings) -> Pickled:
@@ -255,7 +282,7 @@ def dump_function(function: Any, findings: Findings) -> Pickled:
     return _dump_function(function, findings)
 
 
-def _imported_task(function: Any, findings: Findings) -> tuple[Any, ...] | None:
+def _reduce_task_function(function: Any, findings: Findings) -> tuple[Any, ...] | None:
     """Return how a worker imports the function of a task, or None to pickle `function` as usual.
 
     A task hides its function from pickle. If the worker does not get the state of the task's module, the function
@@ -264,16 +291,15 @@ def _imported_task(function: Any, findings: Findings) -> tuple[Any, ...] | None:
     module = str(function.__module__)
     name = str(getattr(function, "__qualname__", ""))
     module_globals = attributes_of(sys.modules.get(module))
-    # Continue only if the function's name in an imported module belongs to a task that wraps this function.
-    if (
-        module_globals is findings.main
-        or not is_task(module_globals.get(name))
-        or getattr(module_globals[name], "function", None) is not function
-    ):
+    if module_globals is findings.main:
+        return None
+    task = module_globals.get(name)
+    if not is_task(task) or getattr(task, "function", None) is not function:
         return None
 
     # Without the module's state, importing is only the second attempt, after a copy of the globals has failed.
-    if not (findings.sends_state and is_importable(module)):
+    gets_state = findings.sends_state and is_importable(module)
+    if not gets_state:
         if not findings.imports_tasks:
             return None
         warn_once(
@@ -287,8 +313,6 @@ def _imported_task(function: Any, findings: Findings) -> tuple[Any, ...] | None:
 
 def _dump_function(function: Any, findings: Findings) -> Pickled:
     """Pickle a function. If the function is a global of `__main__`, unpickling makes it a global in the worker too."""
-    # Behave like a forked worker: writes to a global `numpy.memmap` reach its file, but writes to a memmap that is
-    # passed as an argument do not.
     inner = function
     bound_arguments = []
     if isinstance(function, functools.partial):
@@ -296,10 +320,15 @@ def _dump_function(function: Any, findings: Findings) -> Pickled:
         bound_arguments = [*function.args, *function.keywords.values()]
 
     # While the function is pickled, `findings` says that the objects are its globals, and which of them are arguments.
-    findings.given = [*map(id, bound_arguments)]
-    previous_writes_mapped = findings.writes_mapped
+    findings.argument_ids = [*map(id, bound_arguments)]
     findings.is_of_globals = True
-    findings.writes_mapped |= isinstance(inner, FunctionType) and not any(map(_is_mapped, bound_arguments))
+
+    # Behave like a forked worker: writes to a global `numpy.memmap` reach its file, but writes to a memmap that is
+    # passed as an argument do not.
+    previous_writes_mapped = findings.writes_mapped
+    if isinstance(inner, FunctionType) and not any(map(_is_mapped, bound_arguments)):
+        findings.writes_mapped = True
+
     try:
         # Wrap a global of the script in a stand-in that stores it under its name in the worker.
         name = getattr(function, "__qualname__", None)
@@ -321,7 +350,7 @@ def dump_atoms(args: Sequence[Any], kwargs: Mapping[str, Any]) -> Pickled | None
 def dump_arguments(args: Sequence[Any], kwargs: Mapping[str, Any], findings: Findings) -> Pickled:
     """Pickle the arguments of a call. Each large argument is pickled separately."""
     findings.is_of_arguments = True
-    findings.given = [*map(id, (*args, *kwargs.values()))]
+    findings.argument_ids = [*map(id, (*args, *kwargs.values()))]
     try:
         return _dump_with_hints((args, kwargs), findings, [*args, *kwargs.values()])
     finally:
@@ -332,7 +361,8 @@ def try_dump(value: object, sends_state: bool) -> Findings | None:
     """Return the findings of pickling a global of the script, or None if it cannot be pickled."""
     trial = Findings(sends_state=sends_state)
     with suppress(Exception):  # Pickling runs user code, which can raise anything.
-        trial.fingerprint(value := trial.imported(value))
+        value = trial.replace_imported(value)
+        trial.fingerprint(value)
         dump(value, trial)
         return trial
     return None
@@ -342,6 +372,7 @@ def _dump_with_hints(value: object, findings: Findings, apart: Collection[object
     """Pickle a value. If its annotations need further globals, pickle it again with these globals behind it."""
     pickled = dump(value, findings, apart)
     if hinted := findings.collect_hinted():
+        # Loading the tuple sets the globals, and its first item is the value.
         return dump(Reduced(operator.getitem, ((value, *hinted), 0)), findings, apart)
     return pickled
 
@@ -371,12 +402,10 @@ def dump_result(value: object) -> list[Any]:
     """
     pieces: list[Any] = []
     _ResultPickler(_Writer(pieces.append)).dump(value)
+    if len(pieces) == 1:
+        return pieces
     # The pickler writes a large array as a separate piece, a `PickleBuffer`. `raw` gives a view of its bytes.
-    return (
-        pieces
-        if len(pieces) == 1
-        else [piece.raw() if type(piece) is pickle.PickleBuffer else piece for piece in pieces]
-    )
+    return [piece.raw() if type(piece) is pickle.PickleBuffer else piece for piece in pieces]
 
 
 class _TooLong(Exception):
@@ -402,12 +431,19 @@ _GLOBALS: Final = Reduced(unpickling.current_globals)
 
 def _reseed_on_load(generator: Any) -> Reduced:
     """Give the worker's copy of a generator fresh entropy, in place, because other globals may refer to it."""
-    method = operator.attrgetter("bit_generator.__init__" if hasattr(generator, "bit_generator") else "seed")
-    seeding = Reduced(operator.call, (Reduced(method, (generator,)),))
+    if hasattr(generator, "bit_generator"):
+        get_method = operator.attrgetter("bit_generator.__init__")
+    else:
+        get_method = operator.attrgetter("seed")
+
+    # Loading this evaluates `(generator, get_method(generator)())[0]`.
+    seeding = Reduced(operator.call, (Reduced(get_method, (generator,)),))
     return Reduced(operator.getitem, ((generator, seeding), 0))
 
 
 class _Pickler(reducers.Pickler):
+    """The pickler of calls. It keeps large buffers apart, and records in `findings` what the call refers to."""
+
     def __init__(self, findings: Findings, file: Any) -> None:
         buffers: list[memoryview] = []
         super().__init__(file, buffer_callback=functools.partial(_keep_in_band, buffers))
@@ -429,7 +465,7 @@ class _Pickler(reducers.Pickler):
         findings = self._findings
         if kind is FunctionType:
             findings.roots[id(obj.__code__)] = obj
-            return _imported_task(obj, findings) or self._function(obj)
+            return _reduce_task_function(obj, findings) or self._reduce_function(obj)
         if kind is CACHE:
             return self._reduce_cached_function(obj)
 
@@ -438,12 +474,12 @@ class _Pickler(reducers.Pickler):
         if findings.is_of_globals and kind is not Reduced:
             if name := global_generator(obj):
                 return pkgutil.resolve_name, (name,)
-            if findings.sends_state and (imported := findings.imported(obj)) is not obj:
+            if findings.sends_state and (imported := findings.replace_imported(obj)) is not obj:
                 return imported.__reduce__()
 
         if issubclass(kind, type):
             findings.roots[id(obj)] = obj
-            return self._class(obj)
+            return self._reduce_class(obj)
         if issubclass(kind, ModuleType):
             return self._reduce_module(obj)
         if kind is CodeType:
@@ -467,8 +503,8 @@ class _Pickler(reducers.Pickler):
         if kind is object:
             return unpickling.sentinel, (id(obj),)
         if _is_mapped(obj):
-            return _mapped(obj, findings)
-        if findings.is_of_arguments and (writable := _as_writable(obj)):
+            return _reduce_mapped(obj, findings)
+        if findings.is_of_arguments and (writable := _reduce_as_writable(obj)):
             return writable
         return super().reducer_override(obj)
 
@@ -479,7 +515,7 @@ class _Pickler(reducers.Pickler):
         """
         findings = self._findings
         findings.roots[id(cache)] = cache
-        if reduced := _imported_task(cache, findings):
+        if reduced := _reduce_task_function(cache, findings):
             return reduced
 
         if cache.__module__ == "__main__" or getattr(cache.__wrapped__, "__globals__", None) is findings.main:
@@ -498,62 +534,82 @@ class _Pickler(reducers.Pickler):
     def _record_generator(self, generator: Any) -> None:
         """Record that the call copies a random generator, unless it is seeded again or is an argument with a seed."""
         findings = self._findings
-        is_reseeded = findings.is_of_globals and id(generator) in findings.reseeded
-        if not is_reseeded:
-            findings.copies_generator |= not (findings.is_of_arguments and has_chosen_seed(generator))
+        if findings.is_of_globals and id(generator) in findings.reseeded:
+            return
+        if findings.is_of_arguments and has_chosen_seed(generator):
+            return
+        findings.copies_generator = True
 
-    def _function(self, function: FunctionType) -> Any:
+    def _reduce_function(self, function: FunctionType) -> Any:
+        """Reduce a function. One that travels by value shares its globals if it is in the script or beside a task."""
         reduced = super().reducer_override(function)
-        if reduced is NotImplemented:
+        if reduced is NotImplemented:  # The function is pickled by its name.
             self._findings.modules.add(function.__module__)
-        elif self._findings.sends_state and _is_beside_task(function):
-            return with_own_globals(function)
-        if reduced is NotImplemented or function.__globals__ is not self._findings.main:
             return reduced
-        return self._of_script(function, reduced)
+
+        if self._findings.sends_state and _is_beside_task(function):
+            return with_own_globals(function)
+        if function.__globals__ is self._findings.main:
+            return self._of_script(function, reduced)
+        return reduced
 
     def _of_script(self, function: FunctionType, reduced: tuple[Any, ...]) -> tuple[Any, ...]:
-        make, (code, base, *other_arguments), (attributes, slots), _, _, set_state = reduced
-        used, fingerprints = self._findings.globals_of(function, slots["__globals__"])
-        defaults = function.__defaults__ and (*map(self._findings.imported, function.__defaults__),)
-        state = set_state, (attributes, {**slots, "__globals__": base, "__defaults__": defaults}), used, fingerprints
+        """Change cloudpickle's reduction of a function of the script, so that it uses the worker's `__main__`.
+
+        The globals leave cloudpickle's state, and `unpickling.set_function` sets those that have changed.
+        """
+        make, arguments, (attributes, slots), _, _, set_state = reduced
+        code, base_globals, *other_arguments = arguments  # `base_globals` has only names such as `__file__`.
+        variables, fingerprints = self._findings.globals_of(function, slots["__globals__"])
+
+        defaults = function.__defaults__
+        if defaults:
+            defaults = (*map(self._findings.replace_imported, defaults),)
+
+        new_slots = {**slots, "__globals__": base_globals, "__defaults__": defaults}
+        state = set_state, (attributes, new_slots), variables, fingerprints
         return make, (code, _GLOBALS, *other_arguments), state, None, None, unpickling.set_function
 
-    def _class(self, cls: type) -> Any:
+    def _reduce_class(self, cls: type) -> Any:
         """Return how to pickle a class. A class that travels by value is created only once in each worker."""
         reduced = super().reducer_override(cls)
-        # NotImplemented means that the class is pickled by its name. Only a class that travels by value has six items.
-        if reduced is NotImplemented:
+        if reduced is NotImplemented:  # The class is pickled by its name.
             self._findings.modules.add(cls.__module__)
-        if reduced is NotImplemented or len(reduced) < 6:
             return reduced
-        # `state[0]` has the attributes of the class, and `arguments[3]` the namespace with which it is created.
-        make, arguments, state, _, _, set_state = reduced
+        if len(reduced) < 6:  # Only a class that travels by value has a function that sets its state.
+            return reduced
 
-        # cloudpickle drops the attributes that `__init__` has given the members of an enum. Add stand-ins that restore
-        # them while the class is unpickled. The names that end in "_" belong to the enum itself.
+        make, arguments, class_state, _, _, set_state = reduced
+        attributes = class_state[0]  # They are set after the class has been created.
         if issubclass(cls, Enum):
-            members = cls.__members__.values()
-            member_attributes = {
-                member: {name: value for name, value in vars(member).items() if name[-1] != "_"} for member in members
-            }
-            updates = [
-                Reduced(dict.update, (Reduced(vars, (member,)), attributes))
-                for member, attributes in member_attributes.items()
-                if attributes
-            ]
-            state[0].update({"__penstock_members__": updates} if updates else {})
-        elif _is_registered(cls):
+            if updates := _make_member_updates(cls):
+                attributes["__penstock_members__"] = updates
+        elif _has_subclass_hook(cls):
             # `__init_subclass__` runs before the attributes are set, and often registers the class under one of them.
-            arguments[3].update(
-                {name: value for name, value in state[0].items() if type(value) in ATOMS and name[0] != "_"}
-            )
+            body = arguments[3]  # the namespace with which the class is created
+            body.update({name: value for name, value in attributes.items() if type(value) in ATOMS and name[0] != "_"})
 
         # The key identifies the class in the worker, and the fingerprint tells it whether the attributes have changed.
         key = unpickling.key_of(cls)
-        state = set_state, state, key, self._findings.fingerprint(cls)
+        state = set_state, class_state, key, self._findings.fingerprint(cls)
         # The worker finds or creates the class with `make_class`, and then passes `state` to `set_class`.
         return unpickling.make_class, (key, make, arguments), state, None, None, unpickling.set_class
+
+
+def _make_member_updates(cls: type[Enum]) -> list[Reduced]:
+    """Return stand-ins that restore the attributes which `__init__` has given an enum's members.
+
+    cloudpickle drops these attributes. The names that end in "_" belong to the enum itself.
+    """
+    attributes_by_member = {
+        member: {name: value for name, value in vars(member).items() if name[-1] != "_"}
+        for member in cls.__members__.values()
+    }
+    return [
+        Reduced(dict.update, (Reduced(vars, (member,)), attributes))
+        for member, attributes in attributes_by_member.items()
+        if attributes
+    ]
 
 
 class _Splitter(_Pickler):
@@ -580,32 +636,43 @@ class _Splitter(_Pickler):
     def persistent_id(self, obj: Any) -> int | None:
         """Pickle a large object separately and return its index in `_parts`, or return None to pickle it in place."""
         kind = type(obj)
-        is_long = len(obj) >= LONG if kind in _CONTAINERS else kind in (bytes, str) and len(obj) >= LARGE_BYTES
+        if kind in _CONTAINERS:
+            is_long = len(obj) >= LONG
+        else:
+            is_long = kind in (bytes, str) and len(obj) >= LARGE_BYTES
         if not is_long and id(obj) not in self._apart:
             return None
 
         # Only pickling an object shows its size. Each candidate is tried once.
-        if id(obj) not in self._tried and len(self._tried) < TRIES_MAX:
-            pickler = _Pickler(self._findings, io.BytesIO())
-            part = pickler.pickled(obj)
-            is_large = len(part.data) >= LARGE_BYTES
-            self._tried[id(obj)] = obj, len(self._parts) if is_large else None
-            if is_large:
-                self._add_memo(pickler)
-                self._parts.append(part)
-        # The second item is the index in `_parts`, or None for a small object.
-        return self._tried[id(obj)][1] if id(obj) in self._tried else None
+        if id(obj) in self._tried:
+            _, index = self._tried[id(obj)]
+            return index
+        if len(self._tried) >= TRIES_MAX:
+            return None
+
+        pickler = _Pickler(self._findings, io.BytesIO())
+        part = pickler.pickled(obj)
+        index = None
+        if len(part.data) >= LARGE_BYTES:
+            index = len(self._parts)
+            self._add_memo(pickler)
+            self._parts.append(part)
+        self._tried[id(obj)] = obj, index
+        return index
 
     def _add_memo(self, pickler: _Pickler) -> None:
+        """Remember the objects that a pickler has written. Raises `_Entangled` if a part shares a mutable one."""
         memo = pickler.memo.copy()
         for key in memo.keys() & self._in_parts.keys():
-            shared = memo[key][1]
+            _, shared = memo[key]
             if not isinstance(shared, _UNCHANGING) and not type(shared).__module__.startswith("numpy.dtypes"):
                 raise _Entangled
         self._in_parts |= memo
 
 
 class _Fingerprinter(_Pickler):
+    """A pickler that only hashes what it writes. It leaves out the globals of the script's functions."""
+
     def __init__(self, findings: Findings) -> None:
         self._hash = sha256()
         super().__init__(findings, _Writer(self._hash.update))
@@ -616,13 +683,13 @@ class _Fingerprinter(_Pickler):
             self._hash.update(buffer)
         return self._hash.digest()[:12]
 
-    def _function(self, function: FunctionType) -> Any:
+    def _reduce_function(self, function: FunctionType) -> Any:
         if function.__globals__ is not self._findings.main:
             return reducers.Pickler.reducer_override(self, function)
-        state = function.__defaults__, function.__kwdefaults__, [*_contents(function.__closure__)], vars(function)
+        state = function.__defaults__, function.__kwdefaults__, [*_read_cells(function.__closure__)], vars(function)
         return list, (function.__code__,), state
 
-    def _class(self, cls: type) -> Any:
+    def _reduce_class(self, cls: type) -> Any:
         return reducers.Pickler.reducer_override(self, cls)
 
 
@@ -641,23 +708,25 @@ class _ResultPickler(reducers.Pickler):
             return unpickling.class_of, (key,)
         if type(obj) is CACHE and obj.__module__ == "__main__":
             return _reduce_cache(obj)
-        return _as_writable(obj) or super().reducer_override(obj)
+        return _reduce_as_writable(obj) or super().reducer_override(obj)
 
-    def _definition(self, obj: Any) -> Any:
+    def _reduce_definition(self, obj: Any) -> Any:
         keys = [key for key, definition in unpickling.received_definitions().items() if definition is obj]
-        return (definitions.definition_of, (keys[0],)) if keys else super()._definition(obj)
+        if keys:
+            return definitions.definition_of, (keys[0],)
+        return super()._reduce_definition(obj)
 
 
 def with_own_globals(function: FunctionType) -> tuple[Any, ...]:
     """Pickle a function by value, so that it uses the globals of the worker's own copy of its module."""
     names = "__name__", "__qualname__", "__module__", "__doc__", "__defaults__", "__kwdefaults__", "__dict__"
-    cells = [*_contents(function.__closure__)]
+    cells = [*_read_cells(function.__closure__)]
     state = {name: getattr(function, name) for name in names}, cells
     arguments = function.__code__, function.__globals__["__name__"], len(cells)
     return unpickling.make_function, arguments, state, None, None, unpickling.fill_function
 
 
-def _is_registered(cls: type) -> bool:
+def _has_subclass_hook(cls: type) -> bool:
     """Return whether a class inherits an `__init_subclass__` that the user has written."""
     bases = (base for base in cls.__mro__[1:] if "__init_subclass__" in vars(base))
     return any(base.__module__ == "__main__" or is_importable(base.__module__) for base in bases)
@@ -667,10 +736,15 @@ def _is_beside_task(function: FunctionType) -> bool:
     """Return whether a function belongs to a module with tasks. It must see what an initializer has set there."""
     module = str(function.__globals__.get("__name__"))
     is_of_module = is_importable(module) and attributes_of(sys.modules[module]) is function.__globals__
-    return is_of_module and any(hasattr(cls, "_job_spec") for cls in {*map(type, [*function.__globals__.values()])})
+    if not is_of_module:
+        return False
+
+    classes_of_globals = {*map(type, [*function.__globals__.values()])}
+    return any(hasattr(cls, "_job_spec") for cls in classes_of_globals)  # `Task` has that method.
 
 
 def _keep_in_band(buffers: list[memoryview], buffer: pickle.PickleBuffer) -> bool:
+    """Return whether a buffer is small enough to stay in the pickle. Otherwise add it to `buffers`."""
     raw = buffer.raw()
     if raw.nbytes >= LARGE_BYTES:
         buffers.append(raw)
@@ -682,12 +756,19 @@ def _names_in_queries(function: FunctionType, used: dict[str, Any]) -> set[str]:
     if not any(LOOK_UPS.intersection(code.co_names) for code in codes_in(function.__code__)):
         return set()
     values: list[Any] = [*used.values(), function.__defaults__, function.__kwdefaults__]
-    values += _contents(function.__closure__)
-    containers = (value.values() if type(value) is dict else value for value in values if type(value) in _CONTAINERS)
-    return find_query_variables(values).union(*map(find_query_variables, containers))
+    values += _read_cells(function.__closure__)
+
+    names = find_query_variables(values)
+    inner_names = []
+    for value in values:
+        if type(value) is dict:
+            inner_names.append(find_query_variables(value.values()))
+        elif type(value) in _CONTAINERS:
+            inner_names.append(find_query_variables(value))
+    return names.union(*inner_names)
 
 
-def _contents(cells: tuple[CellType, ...] | None) -> Iterator[object]:
+def _read_cells(cells: tuple[CellType, ...] | None) -> Iterator[object]:
     for cell in cells or ():
         try:
             yield cell.cell_contents
@@ -703,17 +784,18 @@ def _names_in_classes(code: CodeType) -> frozenset[str]:
         inner_code for inner_code in codes_in(code) if inner_code is not code and "__qualname__" in inner_code.co_names
     )
     instructions = [instruction for body in class_bodies for instruction in dis.get_instructions(body)]
-    loaded, stored = (
-        {instruction.argval for instruction in instructions if instruction.opname == name}
-        for name in ("LOAD_NAME", "STORE_NAME")
-    )
+    loaded = {instruction.argval for instruction in instructions if instruction.opname == "LOAD_NAME"}
+    stored = {instruction.argval for instruction in instructions if instruction.opname == "STORE_NAME"}
     return frozenset(name for name in loaded - stored if not name.startswith("__"))
 
 
-def _as_writable(value: Any) -> Any:
+def _reduce_as_writable(value: Any) -> Any:
     """Return how to pickle a read-only NumPy array so that it arrives writable. Return None for anything else."""
     # Compare the name first, because that is faster and NumPy may not be imported.
-    if type(value).__name__ != "ndarray" or type(value) is not getattr(numpy := sys.modules.get("numpy"), "ndarray", 0):
+    if type(value).__name__ != "ndarray":
+        return None
+    numpy: Any = sys.modules.get("numpy")
+    if type(value) is not getattr(numpy, "ndarray", None):
         return None
     if value.flags.writeable or not value.flags.forc or not value.nbytes:  # `forc` is "Fortran or C contiguous".
         return None  # NumPy pickles a copy of an array that is not contiguous.
@@ -724,7 +806,7 @@ def _as_writable(value: Any) -> Any:
 
     # Avoid copying a large array: make a second array on the same memory, with the read-only flag set to False.
     interface = {**value.__array_interface__, "data": (value.ctypes.data, False)}
-    alias = numpy.asarray(SimpleNamespace(__array_interface__=interface, base=value))  # type: ignore[union-attr]
+    alias = numpy.asarray(SimpleNamespace(__array_interface__=interface, base=value))
     return alias.__reduce_ex__(pickle.HIGHEST_PROTOCOL)
 
 
@@ -732,7 +814,7 @@ def _is_mapped(value: object) -> bool:
     return type(value).__name__ == "memmap" and type(value) is getattr(sys.modules.get("numpy"), "memmap", None)
 
 
-def _mapped(array: Any, findings: Findings) -> tuple[Any, ...]:
+def _reduce_mapped(array: Any, findings: Findings) -> tuple[Any, ...]:
     """Return how to pickle a `numpy.memmap`: as a plain array, or as a position in its file.
 
     A position comes with the contents if they are small enough and the pool may not see the file.
@@ -747,15 +829,17 @@ def _mapped(array: Any, findings: Findings) -> tuple[Any, ...]:
     # The file cannot stand in for the array if it is missing, or if the array is empty or copy-on-write (mode "c").
     if array.filename is None or array.mode == "c" or not array.size or not os.path.isfile(array.filename):
         return numpy.asarray, (view,)
+
     is_shared = findings.writes_mapped and array.flags.writeable  # whether the call's writes should reach the file
-    if array.flags.writeable and not is_shared and array.nbytes <= MAPPED_BYTES_MAX:
-        return numpy.asarray, (view,)  # send a copy of the array, since the file may change before the call runs
+    is_small = array.nbytes <= MAPPED_BYTES_MAX
+    if array.flags.writeable and not is_shared and is_small:
+        return numpy.asarray, (view,)  # Send a copy, since the file may change before the call runs.
 
     # Describe where the array is in the file. The inode lets the worker check that it sees the same file.
     start = base_array.offset + array.ctypes.data - base_array.ctypes.data
     path = os.fspath(array.filename)
     inode = Reduced(unpickling.own_inode, ((path, identify_disk(path)), os.stat(path).st_ino))
     location = path, inode, start, array.dtype, array.shape, array.strides
-    contents = view if findings.sends_mapped and array.nbytes <= MAPPED_BYTES_MAX else None
+    contents = view if findings.sends_mapped and is_small else None
     # These are the arguments of `unpickling.mapped`, which maps the file in the worker or falls back on `contents`.
     return unpickling.mapped, (*location, is_shared, contents)

@@ -68,7 +68,7 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]  # cloudpickle has no 
             return functools.partial(typing.ForwardRef, **options), (obj.__forward_arg__,), state
         # A `NewType`, a type alias, a sentinel or a type parameter is sent by value unless workers can import it.
         if kind in _DEFINITIONS and not is_importable(obj):
-            return self._definition(obj)
+            return self._reduce_definition(obj)
         return NotImplemented
 
     def _dynamic_function_reduce(self, function: FunctionType) -> Any:
@@ -78,16 +78,15 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]  # cloudpickle has no 
             for name in [global_name for code in codes_in(function.__code__) for global_name in code.co_names]:
                 resolve_global(function.__globals__, name)
 
-        # In cloudpickle's result, `reduced[2][1]` has the function's special attributes, including its globals.
         reduced = super()._dynamic_function_reduce(function)
         if LAZY:  # An import that fails matters only if the call uses it.
-            slots = reduced[2][1]
+            slots = _get_slots(reduced)
             slots["__globals__"] = {
                 name: value for name, value in slots["__globals__"].items() if type(value) is not LAZY
             }
         return reduced
 
-    def _definition(self, obj: Any) -> Any:
+    def _reduce_definition(self, obj: Any) -> Any:
         """Return how to pickle a `NewType`, a sentinel, a type alias or a type parameter by value.
 
         `definitions.define` creates each definition only once for its key, because they are compared by identity.
@@ -148,8 +147,15 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]  # cloudpickle has no 
             state = definitions.dispatcher_state(function)
             return functools.singledispatch, (function.__wrapped__,), state, None, None, definitions.set_dispatcher
         if parameters := function.__type_params__:
-            reduced[2][1]["__type_params__"] = parameters  # cloudpickle sets these items as attributes.
+            _get_slots(reduced)["__type_params__"] = parameters  # cloudpickle sets these items as attributes.
         return reduced
+
+
+def _get_slots(reduced: tuple[Any, ...]) -> dict[str, Any]:
+    """Return the special attributes, such as `__globals__`, in cloudpickle's reduction of a function."""
+    state = reduced[2]
+    slots: dict[str, Any] = state[1]
+    return slots
 
 
 def _reduce_statement(obj: Any, source: str, values: list[Any], run: Callable[..., Any]) -> tuple[Any, ...]:
@@ -163,8 +169,11 @@ def _reduce_statement(obj: Any, source: str, values: list[Any], run: Callable[..
 def _reduce_parameter(parameter: Any) -> tuple[Any, ...]:
     """Pickle a type parameter with all its options. cloudpickle's registry preserves its identity."""
     # Collect the keyword arguments that create the same parameter. A `TypeVarTuple` has no bound and no variance.
-    names = () if type(parameter) is typing.TypeVarTuple else ("bound", "covariant", "contravariant", "infer_variance")
-    options = {name: value for name in names if (value := getattr(parameter, f"__{name}__", None))}
+    options = {}
+    if type(parameter) is not typing.TypeVarTuple:
+        for name in ("bound", "covariant", "contravariant", "infer_variance"):
+            if value := getattr(parameter, f"__{name}__", None):
+                options[name] = value
     if parameter.has_default():
         options["default"] = parameter.__default__
 
@@ -180,18 +189,23 @@ def _must_be_lazy(value: Any) -> bool:
     """Return whether a bound is unresolved, or may need its own type parameter, as in `class Node[T: Node]`."""
     if isinstance(value, type):
         # A class may need it if the class or one of its bases has type parameters with bounds or defaults.
-        values: list[Any] = []
+        bounds_and_defaults: list[Any] = []
         if value.__module__ != "builtins":
             for parameter in vars(value).get("__type_params__", ()):
-                definitions.parameter_source(parameter, values)
-        return bool(values) or any(map(_must_be_lazy, vars(value).get("__orig_bases__", value.__bases__)))
+                definitions.parameter_source(parameter, bounds_and_defaults)  # This fills the list.
+        bases = vars(value).get("__orig_bases__", value.__bases__)
+        return bool(bounds_and_defaults) or any(map(_must_be_lazy, bases))
 
-    # For any other value, check the items of a list, or the origin and the arguments of a generic alias.
-    inner = value if type(value) is list else filter(None, (typing.get_origin(value), *typing.get_args(value)))
-    return isinstance(value, Unresolved) or any(map(_must_be_lazy, inner))
+    if isinstance(value, Unresolved):
+        return True
+    if type(value) is list:
+        return any(map(_must_be_lazy, value))
+    origin_and_arguments = filter(None, (typing.get_origin(value), *typing.get_args(value)))  # of a generic alias
+    return any(map(_must_be_lazy, origin_and_arguments))
 
 
 def _with_forward_references(function: FunctionType) -> FunctionType:
+    """Return a copy of a function whose annotations have forward references for the names that are not defined."""
     copy = FunctionType(function.__code__, function.__globals__, None, function.__defaults__, function.__closure__)
     for name in ("__name__", "__qualname__", "__module__", "__doc__", "__kwdefaults__", "__dict__"):
         setattr(copy, name, getattr(function, name))

@@ -1,6 +1,9 @@
 """Loads an executor's pickles in a worker process.
 
-Stored jobs refer to these functions by name, so do not move them.
+Stored jobs refer to these functions by name, so do not move or rename them, and keep their parameters.
+
+"The program" is the process that has submitted a call. A worker has a `Namespace` for the `__main__` of each program.
+A "fingerprint" is a hash of the program's value of a global or a class, which shows the worker whether it has changed.
 """
 
 import functools
@@ -57,6 +60,7 @@ _current: ContextVar[Namespace] = ContextVar("penstock-namespace")
 # Each class that this process has sent in a pickle gets a unique key, by which results refer to the class.
 _keys: weakref.WeakKeyDictionary[type, str] = weakref.WeakKeyDictionary()
 _classes: weakref.WeakValueDictionary[str, type] = weakref.WeakValueDictionary()  # all sent or received classes, by key
+# For each class that this process has received: its key, the namespace of its program, and its fingerprint.
 _received: weakref.WeakKeyDictionary[type, tuple[str, weakref.ref[Namespace], bytes]] = weakref.WeakKeyDictionary()
 
 
@@ -70,16 +74,21 @@ def load(packed: Sequence[Any], namespace: Namespace, fetch: Fetch, persistent_o
     token = _current.set(namespace)
     try:
         views = [fetch(buffer) if isinstance(buffer, str) else bytearray(buffer) for buffer in buffers]
-        data = fetch(data) if isinstance(data, str) else data
+        if isinstance(data, str):
+            data = fetch(data)
         if not parts and persistent_objects is None:
             return pickle.loads(data, buffers=views)
-        # `_Joiner` resolves each persistent id in the pickle to the part or the object with that index.
-        return _Joiner(data, views, [load(part, namespace, fetch) for part in parts] or persistent_objects).load()
+
+        if parts:
+            persistent_objects = [load(part, namespace, fetch) for part in parts]
+        return _Joiner(data, views, persistent_objects).load()
     finally:
         _current.reset(token)
 
 
 class _Joiner(pickle.Unpickler):
+    """An unpickler that looks up each persistent id in `parts`."""
+
     def __init__(self, data: Any, buffers: list[Any], parts: Any) -> None:
         super().__init__(io.BytesIO(data), buffers=buffers)
         self._parts = parts
@@ -98,7 +107,8 @@ def current_globals() -> dict[str, Any]:
 
 def current_definitions() -> dict[str, Any]:
     """Return the definitions of the program whose call is being loaded. A result shares no definitions with others."""
-    return {} if (namespace := _current.get(None)) is None else namespace.definitions
+    namespace = _current.get(None)
+    return {} if namespace is None else namespace.definitions
 
 
 def received_definitions() -> dict[str, Any]:
@@ -134,11 +144,19 @@ def set_function(function: FunctionType, state: tuple[Any, Any, Mapping[str, Any
 
     # For each global, `keep` returns either the value that was just unpickled or the worker's earlier value.
     worker_values = {name: keep(name, fingerprints[name], value) for name, value in program_values.items()}
-    if all(map(is_, worker_values.values(), program_values.values(), strict=True)):
-        return
+    if not all(map(is_, worker_values.values(), program_values.values(), strict=True)):
+        _replace_unused_copies(function, program_values, worker_values)
 
-    # Map each unpickled copy to the object that the worker has kept instead. Skip the globals that an initializer has
-    # assigned, because an assignment leaves the other references to the old value as they are.
+
+def _replace_unused_copies(
+    function: FunctionType, program_values: Mapping[str, Any], worker_values: Mapping[str, Any]
+) -> None:
+    """Point a function's defaults and globals to the worker's objects, where it has kept them instead of new copies.
+
+    `program_values` has the globals that were just unpickled, and `worker_values` those that the worker now has.
+    """
+    # Skip the globals that an initializer has assigned, because an assignment leaves the other references to the old
+    # value as they are.
     copied_names = (
         name
         for name in worker_values.keys() - _current.get().initialized
@@ -148,14 +166,10 @@ def set_function(function: FunctionType, state: tuple[Any, Any, Mapping[str, Any
     if not replacements:
         return
 
-    # The worker has kept its own object for some globals, but default arguments and other globals may refer to the copy
-    # that was just unpickled. Point them to the worker's object.
     if function.__defaults__:
         function.__defaults__ = tuple(replacements.get(id(value), value) for value in function.__defaults__)
-    replace_inside(
-        [function.__kwdefaults__, *(value for name, value in program_values.items() if worker_values[name] is value)],
-        replacements,
-    )
+    new_globals = [value for name, value in program_values.items() if worker_values[name] is value]
+    replace_inside([function.__kwdefaults__, *new_globals], replacements)
 
 
 def make_function(code: CodeType, module: str, cells: int) -> FunctionType:
@@ -163,14 +177,15 @@ def make_function(code: CodeType, module: str, cells: int) -> FunctionType:
 
 
 def fill_function(function: FunctionType, state: tuple[Mapping[str, Any], list[Any]]) -> None:
-    for name, value in state[0].items():
+    attributes, cell_values = state
+    for name, value in attributes.items():
         setattr(function, name, value)
-    for cell, value in zip(function.__closure__ or (), state[1], strict=True):
+    for cell, value in zip(function.__closure__ or (), cell_values, strict=True):
         cell.cell_contents = value
 
 
-def _has_identity(value: object) -> bool:
-    return type(value).__module__ != "builtins" or type(value) in (list, dict, set)
+def _may_contain_objects(value: object) -> bool:
+    return type(value).__module__ != "builtins" or type(value) in (list, dict, set, tuple)
 
 
 def replacements_for(pairs: Iterable[tuple[Any, Any]]) -> dict[int, Any]:
@@ -179,12 +194,14 @@ def replacements_for(pairs: Iterable[tuple[Any, Any]]) -> dict[int, Any]:
     Unrelated places share constants such as None, 5, a member of an enum or `numpy.sin`, so these are left out.
     Functions that are wrapped in a cache (the type CACHE) are included.
     """
-    return {
-        id(old): new
-        for old, new in pairs
-        if old is not new and has_identity(old) and not issubclass(type(old), Enum)
-        if type(old) is CACHE or not (callable(old) and hasattr(old, "__name__"))
-    }
+    replacements = {}
+    for old, new in pairs:
+        if old is new or not has_identity(old) or issubclass(type(old), Enum):
+            continue
+        is_named_callable = type(old) is not CACHE and callable(old) and hasattr(old, "__name__")
+        if not is_named_callable:
+            replacements[id(old)] = new
+    return replacements
 
 
 def replace_inside(values: list[Any], replacements: Mapping[int, Any]) -> None:
@@ -199,12 +216,14 @@ def replace_inside(values: list[Any], replacements: Mapping[int, Any]) -> None:
         if id(value) in seen or isinstance(value, type | ModuleType | FunctionType):
             continue
         seen.add(id(value))
+
         # Only dictionaries and lists are changed. Tuples are searched, and so are the attributes of other objects.
         if isinstance(value, dict | list):
-            for key, item in islice([*value.items()] if isinstance(value, dict) else enumerate(value), SEARCHED_MAX):
+            items = [*value.items()] if isinstance(value, dict) else enumerate(value)
+            for key, item in islice(items, SEARCHED_MAX):
                 if id(item) in replacements:
                     value[key] = replacements[id(item)]
-                elif _has_identity(item) or type(item) is tuple:
+                elif _may_contain_objects(item):
                     values.append(item)
         elif isinstance(value, tuple):
             values += value
@@ -255,7 +274,10 @@ def key_of(cls: type) -> str:
 
 def received_key(cls: type) -> str | None:
     """Return the key of a class that a program has sent to this process, or None for any other class."""
-    return _received[cls][0] if cls in _received else None
+    if cls not in _received:
+        return None
+    key, _, _ = _received[cls]
+    return key
 
 
 def class_of(key: str) -> type:
@@ -296,13 +318,19 @@ def mapped(
     """
     import numpy
 
-    with suppress(FileNotFoundError, PermissionError), open(path, "r+b" if is_shared else "rb") as file:
-        # The inode shows whether this is the program's file. An array that is not shared prefers its `contents`.
-        if os.fstat(file.fileno()).st_ino == inode and (is_shared or contents is None):
-            memory = mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_WRITE if is_shared else mmap.ACCESS_COPY)
+    if is_shared:
+        file_mode, access, array_mode = "r+b", mmap.ACCESS_WRITE, "r+"
+    else:
+        file_mode, access, array_mode = "rb", mmap.ACCESS_COPY, "c"
+
+    with suppress(FileNotFoundError, PermissionError), open(path, file_mode) as file:
+        is_programs_file = os.fstat(file.fileno()).st_ino == inode
+        needs_file = is_shared or contents is None  # An array that is not shared prefers its `contents`.
+        if is_programs_file and needs_file:
+            memory = mmap.mmap(file.fileno(), 0, access=access)
             # Build the `memmap` by hand, because its constructor takes no strides.
             array = numpy.ndarray.__new__(numpy.memmap, shape, dtype, memory, start, strides)
-            vars(array).update(_mmap=memory, filename=path, offset=start, mode="r+" if is_shared else "c")
+            vars(array).update(_mmap=memory, filename=path, offset=start, mode=array_mode)
             return array
 
     if contents is None:
