@@ -34,7 +34,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from ..capture.code.bundle import digest_of
 from ..capture.code.constants import constants_of
-from ..capture.code.statements import script_texts
+from ..capture.code.script import script_texts
 from ..capture.code.surroundings import warn_of_unsent_variables
 from ..capture.state.evaluators import EvaluatorSearch
 from ..capture.state.ranks import check_mpi_call

@@ -15,7 +15,8 @@ from typing import Final, NamedTuple, TypeGuard
 
 from ...sources.modules import attributes_of
 from .constants import ATOMS
-from .statements import parse_cell, script_texts, split_dotted_name, top_level, value_at
+from .keys import value_at
+from .script import parse_cell, script_texts, split_dotted_name, top_level
 
 _END: Final = sys.maxsize  # the line of a scope that has finished
 _FUNCTIONS: Final = ast.FunctionDef, ast.AsyncFunctionDef

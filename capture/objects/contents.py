@@ -18,7 +18,7 @@ from typing import Any, Final
 
 from ...common.moved import get_stored_name
 from ...sources.modules import attributes_of, codes_in, is_own, sources_of
-from ..code.statements import CACHE, MISSING, Key, has_identity, value_at
+from ..code.keys import CACHE, MISSING, Key, has_identity, value_at
 from ..declarations import drop_random_hash
 from .definitions import is_dispatcher
 from .digests import Digester, combine_digests

@@ -5,7 +5,8 @@ from contextlib import suppress
 from functools import lru_cache
 from typing import Any, Final
 
-from ..code.statements import script_texts, split_dotted_name, value_at
+from ..code.keys import value_at
+from ..code.script import script_texts, split_dotted_name
 
 STATE_SETTERS: Final = frozenset({"seed", "manual_seed", "setstate", "set_state", "state", "__setstate__"})
 

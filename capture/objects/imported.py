@@ -8,7 +8,7 @@ from contextlib import suppress
 from importlib import import_module
 from typing import Any
 
-from ..code.statements import MISSING, Key, value_at
+from ..code.keys import MISSING, Key, value_at
 from .contents import Contents
 from .unpickling import current_namespace
 

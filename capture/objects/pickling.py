@@ -39,7 +39,8 @@ from ...protocol.markers import MISPLACED, BaseHandle, is_task
 from ...sources.modules import attributes_of, codes_in
 from ..code.constants import ATOMS, LOOK_UPS, find_query_variables, global_generator, names_in_strings
 from ..code.hints import find_hinted_globals
-from ..code.statements import CACHE, Key, has_identity, home_of
+from ..code.keys import CACHE, Key, has_identity
+from ..code.statements import home_of
 from ..code.surroundings import imports_of
 from . import definitions, reducers, unpickling
 from .bytecode import reduce_code

@@ -26,7 +26,7 @@ from typing import Any
 
 from ...common.errors import InvalidArgument
 from ...common.moved import keep_stored_names
-from ..code.statements import CACHE, Key, has_identity
+from ..code.keys import CACHE, Key, has_identity
 from . import namesakes
 
 SEARCHED_MAX = 100_000  # `replace_inside` gives up after searching this many objects

@@ -2,7 +2,8 @@
 
 A worker imports the modules afresh. So the program describes each value that its calls can reach by a digest, and the
 worker compares these digests with its own values. A private worker then takes the values that differ, and a shared
-worker names them in a warning.
+worker fails the call. If the script has configured a library in a way that no worker would repeat, the call is refused
+before it is sent.
 
 | module | what it does |
 |---|---|
@@ -11,11 +12,14 @@ worker names them in a warning.
 | `settings` | reads and restores the settings of Python and of common libraries |
 | `loggers` | does the same for the configuration of logging |
 | `libraries` | lists what the script has done to libraries, including those settings |
-| `unrepeated` | warns of the statements that this list misses |
+| `unrepeated` | refuses a call, or warns, if the script has statements that this list misses |
 | `imports` | runs a function as soon as a module has been imported |
 | `seeds` | notices calls that rely on how the program has seeded its random numbers |
-| `ranks` | finds the globals that differ between MPI ranks |
+| `rank_analysis` | finds what a module derives from an MPI communicator |
+| `ranks` | decides from that which globals the ranks keep, and checks MPI calls |
 | `packing` | pickles one value, without the parts that a worker has itself |
 | `sending` | keeps the description of the state up to date, and stores it where workers find it |
 | `receiving`, `merging` | compare the description with a worker's values, and update these in place |
+| `pool_values`, `comparing` | choose the values that a shared pool compares, and compare them there |
+| `output_files` | keeps a worker's imports from emptying the program's output files |
 """

@@ -15,7 +15,7 @@ from typing import Any, Final, NamedTuple
 
 from ...sources.frozen import root_of
 from ...sources.modules import attributes_of
-from ..code.statements import Key, has_identity, value_at
+from ..code.keys import Key, has_identity, value_at
 from ..objects.contents import Contents, homes_in, is_own_module
 from .pool_values import find_placeholders, list_pool_names
 from .receiving import is_on_ranks

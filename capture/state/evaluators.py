@@ -11,7 +11,7 @@ from types import FunctionType, MethodType, ModuleType
 from typing import Any
 
 from ..code.hints import EVALUATORS
-from ..code.statements import CACHE
+from ..code.keys import CACHE
 from ..objects.contents import is_own_module
 from .reach import Reach, uses_of
 

@@ -14,7 +14,9 @@ from types import FunctionType, ModuleType
 from typing import Any, NamedTuple
 
 from ...common.warnings import warn_once
-from ..code.statements import CALLED, MISSING, SETTER, Key, arguments_of, list_assigned_keys, setter_calls, value_at
+from ..code.facts import SETTER
+from ..code.keys import CALLED, MISSING, Key, value_at
+from ..code.statements import arguments_of, list_assigned_keys, setter_calls
 from ..objects.contents import Contents, is_own_module
 from .reach import uses_of
 from .settings import COVERED, NOT_REPEATED, SETTINGS, current_settings

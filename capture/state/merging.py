@@ -7,7 +7,7 @@ from functools import partial
 from types import CellType, FunctionType, ModuleType
 from typing import Any, Final
 
-from ..code.statements import MISSING
+from ..code.keys import MISSING
 from ..objects.contents import cell_value, dispatch_table, is_generator
 
 _HEAP_TYPE: Final = 1 << 9  # the flag of a class that was created at run time, as by a `class` statement

@@ -18,7 +18,7 @@ from typing import Any, Final
 
 from ...sources.modules import attributes_of
 from ..code.constants import global_generator
-from ..code.statements import CACHE
+from ..code.keys import CACHE
 from ..objects import unpickling
 from ..objects.contents import (
     Contents,

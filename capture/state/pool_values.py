@@ -9,7 +9,7 @@ from functools import lru_cache
 from typing import Final
 
 from ...sources.modules import find_user_modules, sources_of
-from ..code.statements import Key
+from ..code.keys import Key
 from ..code.variables import VOLATILE
 
 _DIRECTORY_FUNCTIONS: Final = frozenset({"home", "expanduser", "gettempdir"})

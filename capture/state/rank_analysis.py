@@ -18,14 +18,8 @@ from types import FunctionType, ModuleType
 from typing import Any
 
 from ...sources.modules import sources_of
-from ..code.statements import (
-    Key,
-    pairs_in,
-    script_texts,
-    split_dotted_name,
-    top_level,
-    value_at,
-)
+from ..code.keys import Key, value_at
+from ..code.script import pairs_in, script_texts, split_dotted_name, top_level
 from ..objects.contents import is_own_module
 from .reach import Reach
 

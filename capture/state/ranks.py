@@ -24,16 +24,9 @@ from typing import Any
 from ...common.errors import InvalidArgument
 from ...common.warnings import warn_once
 from ...sources.modules import collect_reachable, find_user_modules, imports_in, sources_of
-from ..code.statements import (
-    MISSING,
-    Key,
-    has_identity,
-    list_assigned_keys,
-    list_called_keys,
-    script_texts,
-    setter_calls,
-    value_at,
-)
+from ..code.keys import MISSING, Key, has_identity, value_at
+from ..code.script import script_texts
+from ..code.statements import list_assigned_keys, list_called_keys, setter_calls
 from ..objects.contents import has_chosen_seed, is_generator, is_importable, is_own_module
 from .rank_analysis import analyze_module, is_communicator
 from .reach import Reach, uses_of

@@ -32,17 +32,9 @@ from ...sources.modules import (
     sources_of,
 )
 from ..code.constants import names_in_strings
-from ..code.statements import (
-    CACHE,
-    MISSING,
-    Key,
-    has_identity,
-    list_imported_modules,
-    pairs_in,
-    split_dotted_name,
-    top_level,
-    value_at,
-)
+from ..code.keys import CACHE, MISSING, Key, has_identity, value_at
+from ..code.script import pairs_in, split_dotted_name, top_level
+from ..code.statements import list_imported_modules
 from ..code.surroundings import imports_of
 from ..objects.contents import (
     CONTAINERS,

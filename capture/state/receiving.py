@@ -24,7 +24,7 @@ from typing import Any, Final, NamedTuple
 import msgpack
 
 from ...sources.modules import sources_of
-from ..code.statements import MISSING, Key, value_at
+from ..code.keys import MISSING, Key, value_at
 from ..code.variables import OF_SETUP, SETUP_WARNINGS, digest_of_variable
 from ..objects import unpickling
 from ..objects.contents import ABSENT, Contents, holds_data, homes_in, is_own_module

@@ -17,7 +17,7 @@ from typing import Any, Final
 
 from ...sources.modules import find_user_modules, sources_of
 from ..code.constants import GLOBAL_GENERATORS, global_generator
-from ..code.statements import script_texts
+from ..code.script import script_texts
 from ..objects.contents import is_generator, is_own_module
 
 NEVER, ON_IMPORT, LATER = range(3)  # when a process has seeded a generator

@@ -24,16 +24,13 @@ import msgpack
 from ...common.warnings import warn_once
 from ...protocol.large_values import LARGE_BYTES
 from ...sources.modules import find_user_modules, imports_in, sources_of
+from ..code.keys import CALLED, MISSING, Key, value_at
 from ..code.statements import (
-    CALLED,
-    MISSING,
-    Key,
     list_assigned_keys,
     list_called_keys,
     list_imported_modules,
     seeds_at_top_level,
     setter_calls,
-    value_at,
 )
 from ..code.surroundings import select_changed_variables
 from ..objects.contents import (

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any, Final, NamedTuple
 
-from ..code.statements import value_at
+from ..code.keys import value_at
 from ..objects.contents import is_own_module, key_by_name
 from . import loggers
 from .imports import when_imported

@@ -17,7 +17,10 @@ from ...common.errors import InvalidArgument
 from ...common.warnings import warn
 from ..code.constants import ATOMS
 from ..code.executed_calls import ExecutedCall, list_executed_calls
-from ..code.statements import CALLED, SETTER, Key, arguments_of, key_of, setter_calls, split_dotted_name, value_at
+from ..code.facts import SETTER
+from ..code.keys import CALLED, Key, value_at
+from ..code.script import split_dotted_name
+from ..code.statements import arguments_of, key_of, setter_calls
 from ..objects.contents import Contents, is_own_module
 from .libraries import find_library_setters, is_covered
 from .reach import Reach
@@ -118,10 +121,10 @@ def _format_remedy(statements: list[_Statement], recipient: str) -> str:
 def _find_statements(sends_state: bool) -> Iterator[_Statement]:
     """Yield the statements so far that may configure a library, and that workers do not repeat."""
     top_level_setters = [*setter_calls()]
-    for key, setter in top_level_setters:
-        if setter.decorated and _may_configure(key) and not (sends_state and arguments_of(setter)):
+    for setter_key, setter in top_level_setters:
+        if setter.decorated and _may_configure(setter_key) and not (sends_state and arguments_of(setter)):
             call = ExecutedCall(setter.node, is_context=False, is_at_top_level=True, has_returned=False)
-            yield _Statement(key, call, setter.decorated)
+            yield _Statement(setter_key, call, setter.decorated)
 
     for call in list_executed_calls():
         key = _find_key(split_dotted_name(call.node.func))

@@ -14,7 +14,7 @@ from pathlib import Path
 from string import Template
 from typing import Final
 
-from ...capture.code.statements import script_texts, top_level
+from ...capture.code.script import script_texts, top_level
 from ...capture.code.variables import VOLATILE, digest_of_text
 from ...common.warnings import warn_once
 
