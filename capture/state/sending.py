@@ -322,8 +322,7 @@ class StateSender:
         libraries = _list_libraries(reach)
         configured = {key[0].partition(".")[0] for key in (*list_assigned_keys(), *(key for key, _ in setter_calls()))}
         for change, contents in self._changes.values():
-            is_about_object = CALLED in change.key or (change.kind == CALL and is_own_module(change.key[0]))
-            if is_about_object and change.package in {*libraries, *reach.modules}:
+            if _is_about_object(change) and change.package in {*libraries, *reach.modules}:
                 warn_once(f"a shared pool does not repeat {change.name}: use an initializer, or Executor(state=True)")
             is_set = change.kind == SETTING and (SETTINGS[change.name].affects_numbers or change.package in configured)
             is_compared = is_set or (change.kind == VALUE and CALLED not in change.key)
@@ -486,6 +485,11 @@ def _is_array(container: Any) -> bool:
 
 def _size(container: Any) -> int:
     return int(container.size if _is_array(container) else len(container))
+
+
+def _is_about_object(change: Change) -> bool:
+    """Return whether a change concerns a cached result, or calls a method of an object in one of the user's modules."""
+    return CALLED in change.key or (change.kind == CALL and is_own_module(change.key[0]))
 
 
 def _format_label(change: Change, contents: Contents) -> str:
