@@ -36,6 +36,7 @@ from .seeds import digest_of_generators
 from .settings import SETTINGS, current_settings
 
 SEEDED: Final = "seeded"  # The first worker of a private pool creates a file with this name.
+_VARIABLE_NAME: Final = re.compile(r"""["'$]\{?([A-Za-z]\w*)""")  # a name in quotation marks or after a dollar sign
 _KEEPS_WARNING: Final = (
     "an MPI rank keeps its own {}, as under mpiexec. If the script has changed that value, pass it as an argument."
 )
@@ -55,6 +56,14 @@ class _Value(NamedTuple):
     is_cache: bool = False  # whether the code of the calls writes to it too
 
 
+class _Change(NamedTuple):
+    kind: str  # "setting", "call" or "value"
+    name: str  # a description for users
+    key: Key
+    digest: bytes
+    location: Any  # as in `_Value`
+
+
 class _Unfilled(Exception):
     """A value has a part that cannot travel, and for which the worker has no counterpart."""
 
@@ -65,24 +74,29 @@ def is_on_ranks() -> bool:
     return mpi is not None and mpi.Is_initialized() and not mpi.Is_finalized() and mpi.COMM_WORLD.Get_size() > 1
 
 
-def _warnings_of_setup(keys: Iterable[Key]) -> Iterator[str]:
+def _list_setup_warnings(keys: Iterable[Key]) -> Iterator[str]:
     """Yield the warnings of a cluster's `setup`, and a warning for each value that may lack its effect.
 
     This node is about to replace the values with these keys with the script's values.
     """
     yield from os.environ.get(SETUP_WARNINGS, "").splitlines()
-    # Find the names of the variables that still have the value which `setup` has given them.
-    setup_variables = {
-        item[0] for item in os.environ.items() if digest_of_variable(*item).hex() in os.environ[OF_SETUP]
-    }
-    # Warn if the source of a key's module names a variable of `setup`, in quotation marks or after a dollar sign.
-    for key in (candidate for candidate in keys if candidate[0] in sys.modules and is_own_module(candidate[0])):
-        for source in sources_of({key[0]: sys.modules[key[0]]}).values():
-            if used := setup_variables.intersection(re.findall(r"""["'$]\{?([A-Za-z]\w*)""", os.fsdecode(source.text))):
+
+    setup_variables = {name for name, value in os.environ.items() if _is_of_setup(name, value)}
+    for key in keys:
+        module = key[0]
+        if not is_own_module(module):
+            continue
+        for source in sources_of({module: sys.modules[module]}).values():
+            if used := setup_variables.intersection(_VARIABLE_NAME.findall(os.fsdecode(source.text))):
                 yield (
                     f"calls get {'.'.join(key)} from the script, which has not run `setup`. If that value "
                     f"depends on {min(used)}, read the variable inside the call, or set it before the script starts."
                 )
+
+
+def _is_of_setup(name: str, value: str) -> bool:
+    """Return whether `setup` has given a variable this value."""
+    return digest_of_variable(name, value).hex() in os.environ[OF_SETUP]
 
 
 def _find_variable_conflicts(early: Mapping[str, str], late: Mapping[str, str | None]) -> Iterator[str]:
@@ -93,19 +107,15 @@ def _find_variable_conflicts(early: Mapping[str, str], late: Mapping[str, str | 
     """
     for name, value in {**early, **late}.items():
         node_value = os.environ.get(name)
-        # There is no conflict if the values agree, or if `setup` has not set the variable.
-        if (
-            node_value is None
-            or node_value == value
-            or digest_of_variable(name, node_value).hex() not in os.environ[OF_SETUP]
-        ):
+        if node_value is None or node_value == value or not _is_of_setup(name, node_value):
             continue
 
-        # A variable whose name ends in PATH is a list of directories, so both sides may have added to it.
+        is_path_list = name.endswith("PATH")  # Both sides may have added directories to such a variable.
         if name in late:
-            if name.endswith("PATH") and not {*node_value.split(os.pathsep)} <= {*(value or "").split(os.pathsep)}:
+            lost_directories = {*node_value.split(os.pathsep)} - {*(value or "").split(os.pathsep)}
+            if is_path_list and lost_directories:
                 yield f"calls lose what `setup` has added to {name}, because the script changes it: do that in `setup`"
-        elif not (name.endswith("PATH") and early[name] in node_value):
+        elif not is_path_list or early[name] not in node_value:
             yield f"`setup` replaces the script's value of {name}: set that variable at the end of `setup` instead"
         elif not node_value.startswith(early[name]):
             yield f"`setup` puts directories before the script's in {name}: add those at the end of `setup` instead"
@@ -143,7 +153,7 @@ class Receiver:
         self._namespace = namespace
         self._fetch = fetch
         self._directory = directory
-        # What this process has last received for each key, change or other part of a description. See `_is_new`.
+        # What this process has last received for each key, change or other part of a description.
         self._versions: dict[object, Any] = {}
         # This returns the list of pickles that is stored under a hash.
         self._pickles = lru_cache(maxsize=16)(lambda digest: msgpack.unpackb(fetch(digest)))
@@ -152,41 +162,50 @@ class Receiver:
         self._replaced: dict[Key, Any] = {}  # the earlier objects of the keys that have a new one
         self._is_first: bool | None = None  # the result of `_may_seed`, once it is known
         self._values: dict[Key, _Value] = {}  # the latest description of each value
+        self._subclasses: Any = None  # `__subclasses__()` finds a class only while something refers to it.
+        self._original_variables: dict[str, str | None] = {}  # this process's values, before the program's arrived
         self._initialized: set[object] = set()  # the keys and settings that the initializer has changed, which stay
 
     def take(self, description: Mapping[str, Any]) -> None:
         """Bring this process into the state that the program has described."""
         # Take `sys.argv` and the environment first. An MPI rank keeps the variables that it derives from its rank:
         # their value is set to None in a copy of the description.
-        if rank_surroundings := is_on_ranks() and description.get("around_ranks"):
+        rank_surroundings = description.get("around_ranks") if is_on_ranks() else None
+        if rank_surroundings:
             variables = {**description.get("variables", {}), **dict.fromkeys(rank_surroundings["variables"])}
             description = {**description, "variables": variables}
         self._take_surroundings(description)
 
         values, rank_values = _split_values(description)
         new_values = {key: value for key, value in values.items() if self._versions.get(key) != value.digest}
+        changes = [_Change(*fields) for fields in description["changes"]]
 
-        # Import the modules. On an MPI rank, also protect or report what they have configured on import.
+        # Import the modules, which may need Django. On an MPI rank, also protect or report what they have configured.
+        self._take_changes([change for change in changes if _is_call_of_django(change)])
         self._import_modules(description, new_values)
         if rank_surroundings:
-            self._warn_of_settings(description["changes"], rank_surroundings["configured"])
+            self._warn_of_settings(changes, rank_surroundings["configured"])
             if rank_surroundings["has_logging"]:
                 loggers.keep_rank_loggers(warns=rank_surroundings["script_has_logging"])
 
         # The settings come before the values, because a constant such as `mpmath.pi` follows them.
-        self._take_changes([change for change in description["changes"] if change[0] == "setting"])
+        self._take_changes([change for change in changes if change.kind == "setting"])
         self._select_pending_values(description, new_values, rank_values)
         self._take_pending_values(values)
         self._values |= values
 
         # Load the subclasses, repeat the remaining changes to libraries, and restore the random generators.
-        if self._is_new("subclasses", location := description["subclasses"]):
-            self._try_action("the subclasses", lambda: self._versions.update(classes=self._load(location)))
-        self._take_changes(description["changes"])
+        if self._record_version("subclasses", description["subclasses"]):
+            self._try_action("the subclasses", partial(self._load_subclasses, description["subclasses"]))
+        self._take_changes(changes)
 
         self._take_seeds(description.get("seeds", ()))
         if description.get("reuses") or is_on_ranks():
-            self._warn_of_generators(state for state in description.get("generators", ()) if state[0] in values)
+            generators = description.get("generators", ())
+            self._warn_of_generators((key, digest) for key, digest in generators if key in values)
+
+    def _load_subclasses(self, location: Any) -> None:
+        self._subclasses = self._load(location)
 
     def _select_pending_values(
         self, description: Mapping[str, Any], new_values: Mapping[Key, _Value], rank_values: list[tuple[_Value, bool]]
@@ -205,15 +224,12 @@ class Receiver:
             self._warn_on_rank(rank_values, description.get("of_script", ()))
         if OF_SETUP in os.environ:
             # Only the values that arrive for the first time, and that the script does not assign, get this warning.
-            self.warnings += _warnings_of_setup(
+            self.warnings += _list_setup_warnings(
                 [key for key in self._pending if key not in self._values and not new_values[key].is_replaced]
             )
 
     def _import_modules(self, description: Mapping[str, Any], new_values: Mapping[Key, _Value]) -> None:
-        """Repeat the program's calls of Django, and then import the modules and plugins that this process lacks."""
-        self._take_changes(
-            [change for change in description["changes"] if change[0] == "call" and change[2][0].startswith("django")]
-        )
+        """Import the program's modules and plugins that this process lacks."""
         for name in (*description["modules"], *description["plugins"]):
             if name not in sys.modules:
                 early_values = [value for value in new_values.values() if value.is_replaced and value.key[0] == name]
@@ -235,29 +251,28 @@ class Receiver:
     def _take_seeds(self, seeds: Iterable[tuple[str, str, bytes]]) -> None:
         """Restore each global random generator once, if this worker continues the program's random numbers."""
         for module, restore, state in seeds:
-            if self._is_new((module, restore), True) and self._may_seed():
+            if self._record_version((module, restore), True) and self._may_seed():
                 getattr(import_module(module), restore)(pickle.loads(state))
 
-    def _warn_of_generators(self, states: Iterable[tuple[Key, bytes]]) -> None:
-        for key, digest in (state for state in states if self._is_new(("generators", state[0]), state[1])):
+    def _warn_of_generators(self, digests: Iterable[tuple[Key, bytes]]) -> None:
+        """Warn of the values whose random generators have another state than in the program, given its `digests`."""
+        for key, digest in digests:
+            if not self._record_version(("generators", key), digest):
+                continue
             if digest != digest_of_generators(Contents(key, value_at(key), self._homes).process_objects.values()):
                 self.warnings.append(
                     f"calls do not get the script's state of the random generator in {'.'.join(key)}: if they rely on "
                     "its seed, pass the seed as an argument, and set it inside the function"
                 )
 
-    def _warn_of_settings(self, changes: Iterable[Any], configured: Collection[str]) -> None:
+    def _warn_of_settings(self, changes: Iterable[_Change], configured: Collection[str]) -> None:
         """Name the settings of libraries that this MPI rank replaces although the script has not visibly set them."""
         local_settings = dict(current_settings())
         for kind, name, key, digest, _ in changes:
             # A setting is hidden if it belongs to a third-party package that the script does not visibly configure.
             is_hidden = kind == "setting" and key[0].partition(".")[0] not in (*configured, *sys.stdlib_module_names)
-            # Warn only when the setting arrives for the first time, and differs from this rank's own.
-            if (
-                is_hidden
-                and name in local_settings.keys() - self._versions.keys()
-                and Contents(key, local_settings[name], {}).result != digest
-            ):
+            is_first_version = name in local_settings and name not in self._versions
+            if is_hidden and is_first_version and Contents(key, local_settings[name], {}).result != digest:
                 self.warnings.append(_REPLACES_WARNING.format(name.removeprefix("the ")))
 
     def _warn_on_rank(self, rank_values: list[tuple[_Value, bool]], script_keys: Collection[Key]) -> None:
@@ -266,14 +281,12 @@ class Receiver:
         `rank_values` has the values that the rank keeps, each with whether that is certainly right. `script_keys` are
         the keys that the script visibly changes.
         """
-        # Collect the values that the rank keeps although they differ from the program's, and that is not certainly
-        # right.
         retained_keys = []
         for value, is_certain in rank_values:
             is_doubtful = not is_certain or value.key in self._versions  # A second version is a change by the program.
-            retained_keys += (
-                [value.key] if self._is_new(value.key, value.digest) and is_doubtful and self._differs(value) else []
-            )
+            is_new = self._record_version(value.key, value.digest)
+            if is_new and is_doubtful and self._differs(value):
+                retained_keys.append(value.key)
 
         # These are the user's values that the rank replaces for the first time, without a visible change by the script.
         replaced_keys = [
@@ -300,62 +313,70 @@ class Receiver:
         }
 
     def _compute_digests(self) -> dict[object, bytes]:
-        values: dict[object, Any] = {**{key: value_at(key) for key in self._values}, **dict(current_settings())}
-        return {
-            name: Contents(name if type(name) is tuple else (), values[name], self._homes, True).result
-            for name in values
-        }
+        """Return this process's digest of each described value by its key, and of each setting by its name."""
+        values = {key: value_at(key) for key in self._values}
+        settings = dict(current_settings())
+        digests: dict[object, bytes] = {}
+        for key, value in values.items():
+            digests[key] = Contents(key, value, self._homes, is_rough=True).result
+        for name, value in settings.items():
+            digests[name] = Contents((), value, self._homes, is_rough=True).result
+        return digests
 
-    def _take_changes(self, changes: Iterable[tuple[str, str, Key, bytes, Any]]) -> None:
+    def _take_changes(self, changes: Iterable[_Change]) -> None:
         """Repeat the script's new changes to libraries, each as soon as its module is imported.
 
         Changes to what the initializer has set are skipped. Errors are recorded in `failures`.
         """
-        for kind, name, key, digest, location in changes:
-            if self._is_new(name, digest) and name not in self._initialized:
-                repeat = partial(
-                    self._try_action, name, partial(self._repeat_change, kind, name, key, digest, location)
-                )
-                # Django must be set up before models are imported, and other code uses Python's modules unseen.
-                if kind != "setting" and key[0].partition(".")[0] in ("django", *sys.stdlib_module_names):
-                    self._import(key[0], [])
-                when_imported(key[0], repeat)
+        for change in changes:
+            is_new = self._record_version(change.name, change.digest)
+            if not is_new or change.name in self._initialized:
+                continue
 
-    def _is_new(self, name: object, version: object) -> bool:
+            module = change.key[0]
+            # Django must be set up before models are imported, and other code uses Python's modules unseen.
+            if change.kind != "setting" and module.partition(".")[0] in ("django", *sys.stdlib_module_names):
+                self._import(module, [])
+            when_imported(module, partial(self._try_action, change.name, partial(self._repeat_change, *change)))
+
+    def _record_version(self, name: object, version: object) -> bool:
+        """Record the version of a part of the description, and return whether it differs from the previous version."""
         is_new = self._versions.get(name) != version
         self._versions[name] = version
         return is_new
 
     def _take_surroundings(self, description: Mapping[str, Any]) -> None:
         """Take the program's `sys.argv`, its environment variables and its authentication key for `multiprocessing`."""
-        if self._is_new("argv", description["argv"]):
+        if self._record_version("argv", description["argv"]):
             sys.argv[:] = description["argv"]
 
-        # Remember this process's own value of each variable, and restore it once the description no longer has it.
-        # So the program's `variables` override the `originals` below. A value of None removes the variable.
-        originals = self._versions.setdefault("originals", {})
         variables = description.get("variables", {})
         if OF_SETUP in os.environ:
             self.warnings += _find_variable_conflicts(description.get("early_variables", {}), variables)
-        for name in variables.keys() - originals.keys():
-            originals[name] = os.environ.get(name)
-        for name, value in {**originals, **variables}.items():
-            if self._is_new(("variable", name), [value]):  # The list tells a value of None from "never received".
-                os.environ.pop(name, None)
-                os.environ.update({} if value is None else {name: value})
-                time.tzset()  # The variable may be TZ.
+        self._take_variables(variables)
 
-        if "authkey" in description and self._is_new("authkey", key := description["authkey"]):
-            when_imported(
-                "multiprocessing", lambda: setattr(sys.modules["multiprocessing"].current_process(), "authkey", key)
-            )
+        if "authkey" in description and self._record_version("authkey", description["authkey"]):
+            when_imported("multiprocessing", partial(_set_authkey, description["authkey"]))
+
+    def _take_variables(self, variables: Mapping[str, str | None]) -> None:
+        """Set the program's variables, and restore those that it no longer lists. None removes a variable."""
+        for name in variables.keys() - self._original_variables.keys():
+            self._original_variables[name] = os.environ.get(name)
+
+        for name, value in {**self._original_variables, **variables}.items():
+            if self._record_version(("variable", name), [value]):  # The list tells None from "never received".
+                os.environ.pop(name, None)
+                if value is not None:
+                    os.environ[name] = value
+                time.tzset()  # The variable may be TZ.
 
     def _import(self, name: str, early_values: list[_Value]) -> None:
         """Import a module, and set the values that later modules may need on import."""
         with suppress(Exception, SystemExit):  # A call that needs the module imports it again, and gets the error.
             import_module(name)
             for value in early_values:
-                if len(value.key) == 2 and not value.references and value.digest != ABSENT:
+                is_global = len(value.key) == 2
+                if is_global and not value.references and value.digest != ABSENT:
                     setattr(sys.modules[name], value.key[1], self._load(value.location))
 
     def _may_seed(self) -> bool:
@@ -369,32 +390,36 @@ class Receiver:
         return self._is_first
 
     def _differs(self, value: _Value) -> bool:
+        """Return whether this process's version of a value differs from the program's, or may do so unseen."""
         contents = Contents(value.key, value_at(value.key), self._homes)
-        is_doubtful = bool(contents.process_objects) and (value.is_replaced or (value.is_seeded and self._may_seed()))
-        return contents.result != value.digest or (is_doubtful and not value.is_cache)
+        # A digest shows only the types of objects such as generators, which the script may have replaced or seeded.
+        may_differ = bool(contents.process_objects) and (value.is_replaced or (value.is_seeded and self._may_seed()))
+        return contents.result != value.digest or (may_differ and not value.is_cache)
 
     def _take_value(self, key: Key) -> None:
+        """Take a value if it is still pending, after the values that it refers to."""
         if (value := self._pending.pop(key, None)) is not None:
             for reference in value.references:
                 self._take_value(reference)
             self._try_action(".".join(key), partial(self._set_value, value), is_quiet=value.is_cache)
 
     def _try_action(self, name: str, action: Callable[[], object], is_quiet: bool = False) -> None:
+        """Run an action, and record its exception in `failures`. With `is_quiet`, an unfilled gap is no failure."""
         self.failures.pop(name, None)
         try:
             action()
+        except _Unfilled as error:
+            if not is_quiet:  # Code that fills a cache can fill it again.
+                self.failures[name] = str(error)
         except Exception as error:  # Unpickling and setters can raise anything.
-            if not (is_quiet and isinstance(error, _Unfilled)):  # Code that fills a cache can fill it again.
-                self.failures[name] = (
-                    str(error) if isinstance(error, _Unfilled) else f"{type(error).__name__} in the worker"
-                )
+            self.failures[name] = f"{type(error).__name__} in the worker"
 
     def _load(self, location: Any, persistent_objects: Any = None) -> Any:
+        """Unpickle the value at a location. Raise _Unfilled if the location is the program's reason for lacking one."""
         if isinstance(location, str):
             raise _Unfilled(f"{location} from pickle")
-        return unpickling.load(
-            self._pickles(location[0])[location[1]], self._namespace, self._fetch, persistent_objects
-        )
+        packed = self._pickles(location[0])[location[1]]  # The location is the hash of a list, and an index in it.
+        return unpickling.load(packed, self._namespace, self._fetch, persistent_objects)
 
     def _load_copy(self, value: _Value, local: Any) -> Any:
         """Return the program's version of a value, with the worker's objects where parts of it could not travel.
@@ -404,9 +429,8 @@ class Receiver:
         resolver = _IdResolver(self._namespace)
         copy = self._load(value.location, resolver)
         if resolver.gaps:
-            copy = Filler(resolver.shared_ids, value.is_replaced, value.is_seeded and self._may_seed()).fill(
-                local, copy
-            )
+            takes_seed = value.is_seeded and self._may_seed()
+            copy = Filler(resolver.shared_ids, value.is_replaced, takes_seed).fill(local, copy)
         if unfilled := [gap.kind for gap in resolver.gaps.values() if gap.filling is MISSING]:
             raise _Unfilled(f"its {unfilled[0]} cannot be pickled")
         return copy
@@ -474,21 +498,27 @@ class Receiver:
         The result is False for any other value, or if the script assigns a new object. The caller must then take the
         whole value.
         """
-        if not (isinstance(local, dict) and isinstance(copy, dict)) or value.is_replaced:
-            return isinstance(local, list | set) and not value.is_replaced
+        if value.is_replaced:
+            return False
+        if not (isinstance(local, dict) and isinstance(copy, dict)):
+            return isinstance(local, list | set)
 
-        # Compare the program's previous dictionary with its new one, and apply only the differences to `local`.
         previous = self._values[value.key]
         previous_copy = {} if previous.digest == ABSENT else self._load_copy(previous, local)
-        if isinstance(previous_copy, dict):
-            for name in {**previous_copy, **copy}:
-                if (
-                    Contents((), previous_copy.get(name, MISSING), {}).result
-                    != Contents((), copy.get(name, MISSING), {}).result
-                ):
-                    # Take the program's new item, or remove the item if the program has deleted it.
-                    local.update({name: copy[name]}) if name in copy else local.pop(name, None)
-        return isinstance(previous_copy, dict)
+        if not isinstance(previous_copy, dict):
+            return False
+
+        # Apply only the differences between the program's previous dictionary and its new one.
+        for name in {**previous_copy, **copy}:
+            old_digest = Contents((), previous_copy.get(name, MISSING), {}).result
+            new_digest = Contents((), copy.get(name, MISSING), {}).result
+            if old_digest == new_digest:
+                continue
+            if name in copy:
+                local.update({name: copy[name]})
+            else:
+                local.pop(name, None)
+        return True
 
     def _repeat_change(self, kind: str, name: str, key: Key, digest: bytes, location: Any) -> None:
         """Repeat one change that the script has made to a library: a setting, a call of a setter, or an assignment."""
@@ -497,12 +527,20 @@ class Receiver:
         elif kind == "call":
             # If the script has used the call as a decorator, `decorated` has the functions to which it was applied.
             args, kwargs, decorated = self._load_copy(_Value(key, digest, location), MISSING)
-            result = getattr(value_at(key[:-1], True), key[-1])(*args, **kwargs)
+            result = getattr(value_at(key[:-1], fills_caches=True), key[-1])(*args, **kwargs)
             self._versions[key, digest] = args, kwargs, decorated  # A library may hold only weak references to them.
             for function in decorated:
                 result(function)
-        elif Contents(key, value_at(key, True), {}).result != digest:  # The change is an assignment of another value.
+        elif Contents(key, value_at(key, fills_caches=True), {}).result != digest:  # The script assigns another value.
             self._set_value(_Value(key, digest, location), is_assigned=True)
+
+
+def _is_call_of_django(change: _Change) -> bool:
+    return change.kind == "call" and change.key[0].startswith("django")
+
+
+def _set_authkey(authkey: bytes) -> None:
+    sys.modules["multiprocessing"].current_process().authkey = authkey
 
 
 class _IdResolver:
@@ -517,7 +555,8 @@ class _IdResolver:
         """Return the object for a persistent id. Raise _Unfilled if the worker lacks it."""
         # A list describes a gap: the object's id in the program, its type name and a substitute. Any other id is a key.
         if type(pid) is list:
-            return self.gaps.setdefault(pid[0], Gap(*pid[1:]))
+            object_id, *gap_fields = pid
+            return self.gaps.setdefault(object_id, Gap(*gap_fields))
 
         # The first item of a key is the name of its module.
         if pid not in self._namespace.orphans:

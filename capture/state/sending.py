@@ -4,6 +4,9 @@ The *state* consists of the values in the user's modules, and of the *changes* t
 settings, assignments and calls of setters. A *key* is a tuple with the name of a module and the attributes that lead to
 a value. The *roots* are the functions, classes, modules and keys that the calls use directly. A *search* finds their
 `Reach`, which has the `Contents` of each value that they can reach. `contents.result` is the digest of such a value.
+
+A *private pool* belongs to one executor. A *shared pool* gets only digests, unless the program asks to send its values.
+A *plugin* is a module that the script imports for its side effects, and a *demand* lets a pool refuse another value.
 """
 
 import ast
@@ -17,7 +20,7 @@ from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from hashlib import sha256
 from types import FunctionType, ModuleType
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import msgpack
 
@@ -63,6 +66,15 @@ _GLOBAL_STATES: Final = (
 _NOT_IMPORTED: Final = NOT_REPEATED | {"mpi4py", "tkinter", "turtle", "this", "antigravity", "pdb", "readline"}
 
 
+class _Parts(NamedTuple):
+    """A result of `parts_of`, with the fingerprint and the digest of the state for which it is valid."""
+
+    fingerprint: object
+    state_digest: str
+    digests: dict[str, bytes]
+    stateful_names: frozenset[str]
+
+
 class StateSender:
     """Describes the state that the calls of one executor can reach. The caller holds a lock.
 
@@ -95,8 +107,7 @@ class StateSender:
         self._arrays: list[tuple[Any, bytes]] = []  # small arrays in the state, each with a copy of its bytes
         self._eager_searches = 0  # the number of further calls that each get a full search
         self._next_search_s = 0.0  # when the next full search is due, or 0 before the first search
-        # the latest result of `parts_of`, after the fingerprint and the state's digest for which it is valid
-        self._parts: tuple[tuple[object, str], dict[str, bytes], frozenset[str]] = (None, ""), {}, frozenset()
+        self._parts = _Parts(None, "", {}, frozenset())  # the latest result of `parts_of`
         # A module that is still being imported is creating this executor, so workers must not import it.
         drivers.update(
             name for name, module in find_user_modules().items() if getattr(module.__spec__, "_initializing", False)
@@ -116,10 +127,10 @@ class StateSender:
                 return
             old_digest = self.digest
             self._search()
-            # If the search has found a change that the quick check has missed, search for each of many further calls.
-            self._eager_searches = (
-                max(self._eager_searches - 1, 0) if self.digest == old_digest else EAGER_SEARCHES * SEARCH_PAUSE_FACTOR
-            )
+            if self.digest == old_digest:
+                self._eager_searches = max(self._eager_searches - 1, 0)
+            else:  # The quick comparison has missed this change.
+                self._eager_searches = EAGER_SEARCHES * SEARCH_PAUSE_FACTOR
             return
         self._search()
 
@@ -144,47 +155,53 @@ class StateSender:
         roots = [code for function in functions for code in _code_in(function)]
 
         # Find out whether the changes to libraries differ from last time, and bring the description up to date.
-        # `_parts` has three items: the pair (fingerprint, state's digest) for which it is valid, and the two results.
         old_digests = [contents.result for _, contents in self._changes.values()]
         if not self._has_same_settings() or any(change.kind != SETTING for change, _ in self._changes.values()):
             self._find_changes()
         is_changed = old_digests != [contents.result for _, contents in self._changes.values()]
-        self.update(
-            {id(getattr(root, "__code__", root)): root for root in roots},
-            is_changed or self._parts[0][0] != fingerprint,
-        )
+        is_outdated = is_changed or self._parts.fingerprint != fingerprint
+        self.update({id(getattr(root, "__code__", root)): root for root in roots}, is_forced=is_outdated)
 
-        # Compute the parts again, unless the cached ones are for the same functions and the same state.
-        if is_changed or self._parts[0] != (fingerprint, self.digest):
+        if is_outdated or self._parts.state_digest != self.digest:
             reach = reach_of(roots, [])
-            libraries = _list_libraries(reach)
-            sent_changes = self._changes.values() if self._is_sent else ()
-            # The parts are the changes to libraries that can affect the result, and the reached values that are the
-            # same in every run.
-            parts = {
-                _format_label(change, contents): contents.result
-                for change, contents in sent_changes
-                if change.counts_for(libraries)
-            }
-            for key, contents in reach.values.items():
-                if not _varies(key):
-                    parts[f"the value of {'.'.join(key[1:])} in {key[0]}"] = contents.result
+            digests = self._digest_parts(reach)
+            stateful_names = frozenset(Reach(reach.stateful_functions, (), is_rough=True).names)
+            self._parts = _Parts(fingerprint, self.digest, digests, stateful_names)
+        return self._parts.digests, self._parts.stateful_names
 
-            # Add the code that can affect a call although no function names it: plugins and subclasses.
-            if self._is_sent:
-                for name in _find_unseen_modules(reach):
-                    parts[f"the plugin {name}"] = _digest_of_syntax(sources_of({name: sys.modules[name]})[name].text)
-            if script_classes := [cls for cls in reach.subclasses if cls.__module__ == "__main__"]:
-                parts["the subclasses in the script"] = Contents((), script_classes, {}).result
-            self._parts = (fingerprint, self.digest), parts, frozenset(Reach(reach.stateful_functions, (), True).names)
-        return self._parts[1:]
+    def _digest_parts(self, reach: Reach) -> dict[str, bytes]:
+        """Return the digest of each part of the state that can affect the results of the reached code, by its label."""
+        libraries = _list_libraries(reach)
+        parts = {}
+        if self._is_sent:
+            for change, contents in self._changes.values():
+                if change.counts_for(libraries):
+                    parts[_format_label(change, contents)] = contents.result
+        for key, contents in reach.values.items():
+            if not _varies(key):
+                parts[f"the value of {'.'.join(key[1:])} in {key[0]}"] = contents.result
+
+        # Add the code that can affect a call although no function names it: plugins and subclasses.
+        if self._is_sent:
+            for name in _find_unseen_modules(reach):
+                parts[f"the plugin {name}"] = _digest_of_syntax(sources_of({name: sys.modules[name]})[name].text)
+        if script_classes := [cls for cls in reach.subclasses if cls.__module__ == "__main__"]:
+            parts["the subclasses in the script"] = Contents((), script_classes, {}).result
+        return parts
 
     def _has_same_settings(self) -> bool:
+        """Return whether the settings that affect results still have the values in `_changes`."""
         with suppress(Exception):  # A setting may be new, and comparing values can raise anything.
-            return all(self._changes[name][0].value == value for name, value in current_settings(only_relevant=True))
+            for name, value in current_settings(only_relevant=True):
+                old_change, _ = self._changes[name]
+                is_same = old_change.value == value
+                if not is_same:
+                    return False
+            return True
         return False
 
     def _looks_unchanged(self) -> bool:
+        """Return whether the small containers and arrays in the state equal the copies that `_watch` has made."""
         try:
             return self._watched == self._copies and (
                 not self._arrays or all(array.tobytes() == old_bytes for array, old_bytes in self._arrays)
@@ -200,54 +217,55 @@ class StateSender:
         for _ in range(2):
             self._find_changes()
             old_modules = self.modules
-            self.modules = (reach := self._compute_reach(assigned)).modules
+            reach = self._compute_reach(assigned)
+            self.modules = reach.modules
             if old_modules == self.modules or not any(change.kind == CALL for change, _ in self._changes.values()):
                 break
 
-        description = (
-            self._describe_values(reach, assigned) if self._is_sent else self._describe_digests(reach, assigned)
-        )
+        if self._is_sent:
+            description = self._describe_values(reach, assigned)
+        else:
+            description = self._describe_digests(reach, assigned)
+        self._store_description(description)
 
-        # Store the new pickles together. The description refers to each one by an empty list, its location, which
-        # now becomes [hash, index] in place.
+        self._watch(reach)
+        self.search_count += 1
+        now_s = time.monotonic()
+        self._next_search_s = now_s + SEARCH_PAUSE_FACTOR * (now_s - start_s)
+
+    def _store_description(self, description: dict[str, Any]) -> None:
+        """Store the new pickles together, and then the description if it has changed."""
         if self._unstored:
             digest = self._store(msgpack.packb([packed for _, packed in self._unstored]))
+            # The description has an empty list as the location of each pickle. It becomes [hash, index] in place.
             for index, (location, _) in enumerate(self._unstored):
                 location += digest, index
             self._unstored = []
 
         if description != self._description:
-            self.digest = (
-                self._store(msgpack.packb(description, unicode_errors="surrogateescape")) if description else ""
-            )
+            if description:
+                self.digest = self._store(msgpack.packb(description, unicode_errors="surrogateescape"))
+            else:
+                self.digest = ""
             self._description = description
-
-        self._watch(reach)
-        self.search_count += 1
-        self._next_search_s = (now_s := time.monotonic()) + SEARCH_PAUSE_FACTOR * (now_s - start_s)
 
     def _compute_reach(self, assigned: set[Key]) -> Reach:
         """Return what the roots of all calls, and the code in the changes, can reach.
 
         `assigned` has the keys that the script assigns to.
         """
-        # Shorten each key to its module and global. Drop the keys of libraries that the settings already cover.
-        roots = [root[:2] if type(root) is tuple else root for root in self._roots.values()]
-        roots = [root for root in roots if type(root) is not tuple or not is_covered(root)]
-        roots += [code for _, contents in self._changes.values() for code in contents.code] if self._is_sent else []
+        roots = []
+        for root in self._roots.values():
+            if type(root) is not tuple:
+                roots.append(root)
+            elif not is_covered(global_key := root[:2]):  # The settings already cover some keys of libraries.
+                roots.append(global_key)
+        if self._is_sent:
+            roots += [code for _, contents in self._changes.values() for code in contents.code]
         reach = reach_of(roots, self.modules)
 
-        # Also reach the simple globals that the script assigns in a module which the reached modules import.
-        if self._is_sent and assigned - reach.values.keys():  # A module may need these values while it is imported.
-            sources = sources_of({name: sys.modules[name] for name in reach.modules if is_own_module(name)})
-            imported = {name for source in sources.values() for name in imports_in(source.text)}
-            extra_keys = [
-                key for key in assigned - reach.values.keys() if len(key) == 2 and key[0].split(".")[0] in imported
-            ]
-            extra_keys = [
-                key for key in extra_keys if isinstance(value_at(key), str | int | float | os.PathLike | dict)
-            ]
-            reach = reach_of([*roots, *sorted(extra_keys)], reach.modules) if extra_keys else reach
+        if self._is_sent and (import_keys := _find_keys_for_imports(reach, assigned)):
+            return reach_of([*roots, *import_keys], reach.modules)
         return reach
 
     def _find_changes(self) -> None:
@@ -259,12 +277,14 @@ class StateSender:
         self._changes = {}
         for change in list_changes():
             contents = None
+            if change.kind == SETTING and change.name in old_changes:
+                old_change, old_contents = old_changes[change.name]
+                with suppress(Exception):  # Comparing values can raise anything.
+                    if old_change.value == change.value:
+                        contents = old_contents
+
             # The arguments of a call may refer to objects of the user's modules, which then count only as references.
             homes = homes_in(self.modules) if change.kind == CALL else {}
-            with suppress(Exception):  # Comparing values can raise anything.
-                # Each entry of `old_changes` is a pair of the change and its `Contents`. A new name raises KeyError.
-                if change.kind == SETTING and old_changes[change.name][0].value == change.value:
-                    contents = old_changes[change.name][1]
             self._changes[change.name] = change, contents or Contents(change.key, change.value, homes)
 
     def _watch(self, reach: Reach) -> None:
@@ -272,7 +292,9 @@ class StateSender:
         # The candidates are the command line, the warning filters, the environment, the namespaces of the reached
         # modules and classes, and then the containers in the values, from small to large.
         owners = [value_at(key) for key in {key[:-1] for key in reach.values}]
-        containers = [sys.argv, warnings.filters, vars(os.environ)["_data"]] if self._is_sent else []
+        containers: list[Any] = []
+        if self._is_sent:
+            containers += [sys.argv, warnings.filters, vars(os.environ)["_data"]]
         containers += [vars(owner) for owner in owners if issubclass(type(owner), type | ModuleType)]
         containers += sorted(
             (container for contents in reach.values.values() for container in contents.containers), key=_size
@@ -282,31 +304,23 @@ class StateSender:
         self._watched = []
         self._arrays = []
         budget = 2 * WATCHED_MAX
-        container: Any
         for container in containers:
-            if (budget := budget - 1 - _size(container)) < 0:
+            budget -= 1 + _size(container)
+            if budget < 0:
                 break
             if _is_array(container):
                 self._arrays.append((container, container.tobytes()))
             else:
                 self._watched.append(container)
-
-        # Make a shallow copy of each list, set or dictionary.
-        self._copies = [
-            [*container]
-            if isinstance(container, list)
-            else {*container}
-            if isinstance(container, set)
-            else {**container}
-            for container in self._watched
-        ]
+        self._copies = [*map(_copy_container, self._watched)]
 
     def _describe_digests(self, reach: Reach, assigned: set[Key]) -> dict[str, Any]:
         """Return a description with only short digests of the state, or an empty dictionary if there are none.
 
         This is for a shared pool, which compares the digests with its own values. Warn about the state that it lacks.
         """
-        if len(sys.argv) > 1 and (reach.names & _COMMAND_LINE or ("sys", "argv") in self._roots):
+        reads_arguments = not reach.names.isdisjoint(_COMMAND_LINE) or ("sys", "argv") in self._roots
+        if reads_arguments and len(sys.argv) > 1:
             warn_once(
                 "calls on a shared pool see no command-line arguments in sys.argv: pass the values as arguments, "
                 "or write Executor(state=True) if the pool's users may see them"
@@ -318,19 +332,9 @@ class StateSender:
         digests = [[key, reach.values[key].result[:SHORT_DIGEST_BYTES]] for key in keys]
         demands: list[tuple[Key | str, Demand]] = [*self._make_demands(keys, reach, assigned)]
 
-        # Compare the assignments to libraries, and the settings that affect numbers or that the script may have set.
-        libraries = _list_libraries(reach)
-        configured = {key[0].partition(".")[0] for key in (*list_assigned_keys(), *(key for key, _ in setter_calls()))}
-        for change, contents in self._changes.values():
-            if _is_about_object(change) and change.package in {*libraries, *reach.modules}:
-                warn_once(f"a shared pool does not repeat {change.name}: use an initializer, or Executor(state=True)")
-            is_set = change.kind == SETTING and (SETTINGS[change.name].affects_numbers or change.package in configured)
-            is_compared = is_set or (change.kind == VALUE and CALLED not in change.key)
-            if is_compared and change.counts_for(libraries):
-                key_or_name = change.key if change.kind == VALUE else change.name
-                digests.append([key_or_name, contents.result[:SHORT_DIGEST_BYTES]])
-                if _is_demanded(change, libraries, configured):
-                    demands.append((key_or_name, Demand()))
+        change_digests, change_demands = self._digest_changes(reach)
+        digests += change_digests
+        demands += change_demands
 
         # Also list the values that depend on the MPI rank, which a rank does not compare.
         rank_keys = [(key, True) for key in keys if key not in assigned and is_of_rank(key)]
@@ -343,6 +347,33 @@ class StateSender:
             "modules": reach.modules,
             "reuses": self.reuses,
         }
+
+    def _digest_changes(self, reach: Reach) -> tuple[list[list[Any]], list[tuple[Key | str, Demand]]]:
+        """Return the short digests and the demands of the changes that a shared pool compares, each after its key.
+
+        These are assignments to libraries, and the settings that affect numbers or that the script may have set. Warn
+        of the changes to objects, which the pool can neither compare nor repeat.
+        """
+        digests: list[list[Any]] = []
+        demands: list[tuple[Key | str, Demand]] = []
+        libraries = _list_libraries(reach)
+        script_keys = [*list_assigned_keys(), *(key for key, _ in setter_calls())]
+        configured = {key[0].partition(".")[0] for key in script_keys}
+
+        for change, contents in self._changes.values():
+            if _is_about_object(change) and change.package in {*libraries, *reach.modules}:
+                warn_once(f"a shared pool does not repeat {change.name}: use an initializer, or Executor(state=True)")
+
+            if change.kind == SETTING:
+                is_compared = SETTINGS[change.name].affects_numbers or change.package in configured
+            else:
+                is_compared = change.kind == VALUE and CALLED not in change.key
+            if is_compared and change.counts_for(libraries):
+                key_or_name = change.key if change.kind == VALUE else change.name
+                digests.append([key_or_name, contents.result[:SHORT_DIGEST_BYTES]])
+                if _is_demanded(change, libraries, configured):
+                    demands.append((key_or_name, Demand()))
+        return digests, demands
 
     def _make_demands(self, keys: list[Key], reach: Reach, assigned: set[Key]) -> list[tuple[Key, Demand]]:
         """Return each of these keys of the user's values with its demand, by which a pool judges a difference."""
@@ -364,7 +395,9 @@ class StateSender:
 
         `assigned` has the keys that the script assigns to.
         """
-        seeded_packages = set() if self.reuses else seeds_at_top_level()
+        seeded_packages = set[str]()
+        if not self.reuses:  # Calls that may be reused do not get the script's seeds.
+            seeded_packages = seeds_at_top_level()
         description: dict[str, Any] = {
             "values": self._pickle_values(reach, assigned, seeded_packages),
             "changes": [*self._pickle_changes(reach)],
@@ -405,8 +438,9 @@ class StateSender:
             is_seeded = key[0].partition(".")[0] in seeded_packages and any(map(is_generator, process_objects))
             is_cache = key[-1] in reach.written  # The calls write to the value too.
             is_replaced = key in assigned and is_own_module(key[0])
-            # A new version makes the worker take the value again, even if its digest is the same.
-            version = self._update_version(key, contents) if is_assigned and not is_cache else b""
+            version = b""  # A new version makes the worker take the value again, even if its digest is the same.
+            if is_assigned and not is_cache:
+                version = self._update_version(key, contents)
             location = self._pickle((key, version), contents)
             references = [*contents.references.values()]
             values.append([key, contents.result + version, location, references, is_replaced, is_seeded, is_cache])
@@ -433,13 +467,13 @@ class StateSender:
     def _update_version(self, key: Key, contents: Contents) -> bytes:
         """Return bytes that change when the script replaces a generator or a connection, which no digest shows."""
         old_objects, count = self._process_objects.get(key, (contents.process_objects, 0))
-        self._process_objects[key] = (
-            contents.process_objects,
-            count + (old_objects.keys() != contents.process_objects.keys()),
-        )
-        return b"%d" % self._process_objects[key][1] if self._process_objects[key][1] else b""
+        if old_objects.keys() != contents.process_objects.keys():  # The keys are the ids of the objects.
+            count += 1
+        self._process_objects[key] = contents.process_objects, count
+        return b"%d" % count if count else b""
 
     def _pickle_changes(self, reach: Reach) -> Iterable[list[Any]]:
+        """Yield the fields of each change that workers can repeat. The others are calls with unknown arguments."""
         for name, (change, contents) in self._changes.items():
             if change.kind != CALL or change.value is not MISSING:
                 yield [change.kind, name, change.key, contents.result, self._pickle(name, contents)]
@@ -450,33 +484,62 @@ class StateSender:
     def _pickle(self, name: object, contents: Contents) -> Any:
         """Pickle a value unless that was done before, and return its location, or the name of the error if it fails.
 
-        The location is a list, which `_search` fills when it stores the pickle. It stays empty for an absent value.
+        The location is a list, which `_store_description` fills later. It stays empty for an absent value.
         """
         if (name, contents.result) not in self._pickles:
-            from ..objects.pickling import Findings  # imported here because cloudpickle is slow to import
-            from .packing import pickled
-
-            location: Any = []
-            if contents.result != ABSENT:
-                # Mapped arrays are sent with their contents only to a shared pool. Calls may write to their files
-                # (`writes_mapped`), and objects of modules may travel by name (`sends_state`).
-                findings = Findings(self._inherited is None, True, True)
-                try:
-                    data, buffers, _ = pickled(contents, findings)
-                except Exception as error:  # Pickling runs user code, which can raise anything.
-                    location = type(error).__name__
-                else:
-                    # A large pickle and all buffers are stored apart, and are given by their hashes. There are no
-                    # separate parts.
-                    stored = data if len(data) < LARGE_BYTES else self._store(data)
-                    self._unstored.append((location, [stored, [*map(self._store, buffers)], []]))
-                    self.has_code |= findings.has_code
-            self._pickles[name, contents.result] = location
+            self._pickles[name, contents.result] = self._pickle_new(contents)
         return self._pickles[name, contents.result]
+
+    def _pickle_new(self, contents: Contents) -> Any:
+        """Pickle a value, add it to `_unstored`, and return what `_pickle` returns."""
+        from ..objects.pickling import Findings  # imported here because cloudpickle is slow to import
+        from .packing import pickled
+
+        location: list[Any] = []
+        if contents.result == ABSENT:
+            return location
+
+        # Mapped arrays are sent with their contents only to a shared pool.
+        findings = Findings(sends_mapped=self._inherited is None, writes_mapped=True, sends_state=True)
+        try:
+            data, buffers, _ = pickled(contents, findings)
+        except Exception as error:  # Pickling runs user code, which can raise anything.
+            return type(error).__name__
+
+        # A large pickle and all buffers are stored apart, and are given by their hashes. There are no separate parts.
+        data_or_hash = data if len(data) < LARGE_BYTES else self._store(data)
+        self._unstored.append((location, [data_or_hash, [*map(self._store, buffers)], []]))
+        self.has_code |= findings.has_code
+        return location
 
 
 def _code_in(function: Any) -> list[Any]:
-    return [function] if type(function) is FunctionType else Contents((), function, {}, is_rough=True).code
+    """Return a plain function itself, or else the functions, classes and modules that a callable object holds."""
+    if type(function) is FunctionType:
+        return [function]
+    return Contents((), function, {}, is_rough=True).code
+
+
+def _find_keys_for_imports(reach: Reach, assigned: set[Key]) -> list[Key]:
+    """Return the further simple globals that the script assigns in modules which the reached modules import.
+
+    A reached module may need these values while it is imported.
+    """
+    unreached_keys = assigned - reach.values.keys()
+    if not unreached_keys:
+        return []
+    imported = _list_imports(reach)
+    global_keys = [key for key in unreached_keys if len(key) == 2 and key[0].split(".")[0] in imported]
+    return sorted(key for key in global_keys if isinstance(value_at(key), str | int | float | os.PathLike | dict))
+
+
+def _copy_container(container: Any) -> Any:
+    """Return a shallow copy of a list, a set or a mapping."""
+    if isinstance(container, list):
+        return [*container]
+    if isinstance(container, set):
+        return {*container}
+    return {**container}
 
 
 def _is_array(container: Any) -> bool:
@@ -531,12 +594,19 @@ def _varies(key: Key) -> bool:
     return key[1] in assignments.of_process | assignments.of_moment
 
 
+def _list_imports(reach: Reach) -> set[str]:
+    """Return the top-level names that the reached modules of the user import."""
+    sources = sources_of({name: sys.modules[name] for name in reach.modules if is_own_module(name)})
+    return {name for source in sources.values() for name in imports_in(source.text)}
+
+
 def _list_libraries(reach: Reach) -> set[str]:
     """Return the libraries that the reached code uses, with those that these libraries are known to use for it."""
-    sources = sources_of({name: sys.modules[name] for name in reach.modules if is_own_module(name)})
-    imported = {name for source in sources.values() for name in imports_in(source.text)}
+    libraries = reach.libraries | _list_imports(reach)
     has_plots = "seaborn" in reach.libraries or not reach.names.isdisjoint({"plot", "hist", "savefig"})
-    return reach.libraries | imported | ({"matplotlib"} if has_plots else set())
+    if has_plots:
+        libraries.add("matplotlib")
+    return libraries
 
 
 def _find_plugins() -> list[str]:
@@ -546,18 +616,19 @@ def _find_plugins() -> list[str]:
     """
     imported, unused = list_imported_modules()
     sources = sources_of({name: sys.modules[name] for name in imported if is_importable(name)})
-    return [
-        name
-        for name in imported
-        if name not in drivers
-        and name.partition(".")[0] not in _NOT_IMPORTED | sys.stdlib_module_names
-        and (name in unused or (name in sources and _PLUGIN.search(sources[name].text)))
-    ]
+    plugins = []
+    for name in imported:
+        may_import = name not in drivers and name.partition(".")[0] not in _NOT_IMPORTED | sys.stdlib_module_names
+        if may_import and (name in unused or (name in sources and _PLUGIN.search(sources[name].text))):
+            plugins.append(name)
+    return plugins
 
 
 def _find_unseen_modules(reach: Reach) -> list[str]:
     """Return the user's modules that can affect a call although no code names them."""
-    names = {*(cls.__module__ for cls in reach.subclasses), *list_imported_modules()[1].intersection(_find_plugins())}
+    names = {cls.__module__ for cls in reach.subclasses}
+    _, unused = list_imported_modules()
+    names.update(unused.intersection(_find_plugins()))
     return [*sources_of({name: sys.modules[name] for name in sorted(names) if is_importable(name)})]
 
 
@@ -569,7 +640,9 @@ def _digest_of_syntax(text: bytes) -> bytes:
 
 def _has_seed_call(module: str, package: str) -> bool:
     """Return whether one of the user's modules has a function that seeds the global generator of a package."""
-    source = sources_of({module: sys.modules[module]}).get(module) if is_own_module(module) else None
+    if not is_own_module(module):
+        return False
+    source = sources_of({module: sys.modules[module]}).get(module)
     call = rb"n(p|umpy)\.random\.seed\(\w" if package == "numpy" else rb"torch\.manual_seed\("
     return source is not None and re.search(call, source.text) is not None
 
@@ -581,11 +654,15 @@ def _digest_own_generators(reach: Reach) -> list[tuple[Key, bytes]]:
 
 
 def _dump_global_seeds(seeded: set[str]) -> list[list[Any]]:
-    """Return the states of the global generators that the script has seeded."""
+    """Return the module, the restoring function and the state of each global generator that the script has seeded.
+
+    `seeded` has the packages and the user's modules to which the script has passed a seed.
+    """
     states = []
     for package, module, read, restore in _GLOBAL_STATES:
-        if module in sys.modules and (
-            package in seeded or any(_has_seed_call(seeded_module, package) for seeded_module in seeded)
-        ):
-            states.append([module, restore, pickle.dumps(getattr(sys.modules[module], read)())])
+        if module not in sys.modules:
+            continue
+        if package in seeded or any(_has_seed_call(seeded_module, package) for seeded_module in seeded):
+            state = getattr(sys.modules[module], read)()
+            states.append([module, restore, pickle.dumps(state)])
     return states

@@ -59,40 +59,46 @@ def enter(
     # Import this module now, because the bundle could hide standard modules that it needs.
     importlib.import_module(".program_state", __package__)
 
-    finder = FrozenModules({}, False)  # It has no modules, and serves only to ask where Python would find one.
+    finder = FrozenModules({}, gives_way=False)  # It serves only to ask where Python would find a module.
     # If the pool itself has all the needed modules, the call keeps the pool's working directory and data files.
     keeps_directory = not bundle.is_isolated and all(finder.usual_spec(name) is not None for name in bundle.needed)
 
-    # `local_path` maps a path on the submitter's host to a path on this host. It stays `str`, which changes nothing,
-    # unless the bundle has to be unpacked.
-    local_path: Callable[[str], str] = str
+    tree = None
     if not _is_on_this_host(bundle):
         tree = claim(_unpack(bundle, cache))
-        local_path = lambda path: str(_resolve_below(tree, path))  # noqa: E731
-    sources = {name: Source(local_path(source.path), source.text) for name, source in bundle.modules.items()}
-    if keeps_directory and local_path is not str:  # The modules then read their data files from the pool's directories.
-        sources |= _with_pool_paths(bundle.modules, finder)
 
+    def localize(path: str) -> str:
+        """Return where a path of the submitter's host is on this host."""
+        return path if tree is None else str(_resolve_below(tree, path))
+
+    sources = {name: Source(localize(source.path), source.text) for name, source in bundle.modules.items()}
+    if keeps_directory and tree is not None:  # The modules then read their data files from the pool's directories.
+        sources |= _with_pool_paths(bundle.modules, finder)
     _replace_modules(sources, pool_finder)
 
-    # Take over the program's import path and working directory.
-    directories = [path for path in map(local_path, bundle.path) if os.path.isdir(path)]
-    # The program's directories come first, unless the pool's directory is kept. Duplicates are dropped.
-    sys.path[:] = dict.fromkeys([*sys.path, *directories] if keeps_directory else [*directories, *sys.path])
-    if not keeps_directory:
-        os.chdir(local_path(bundle.directory))
+    # Take over the program's import path, without duplicates, and its working directory.
+    directories = [path for path in map(localize, bundle.path) if os.path.isdir(path)]
+    if keeps_directory:
+        sys.path[:] = dict.fromkeys([*sys.path, *directories])
+    else:
+        sys.path[:] = dict.fromkeys([*directories, *sys.path])
+        os.chdir(localize(bundle.directory))
 
     _adopt_settings(bundle)
-    return None if local_path is str else tree
+    return tree
 
 
 def _replace_modules(sources: Sources, pool_finder: FrozenModules | None) -> None:
     """Forget all earlier versions of the packages in `sources`, and import them from `sources` from now on."""
     top_packages = {name.partition(".")[0] for name in sources}
-    for registry in (sys.modules, modules.frozen, {} if pool_finder is None else pool_finder.sources):
+    registries: list[dict[str, Any]] = [sys.modules, modules.frozen]
+    if pool_finder is not None:
+        registries.append(pool_finder.sources)
+    for registry in registries:
         for name in [name for name in registry if name.partition(".")[0] in top_packages]:
             del registry[name]
-    sys.meta_path.insert(0, FrozenModules(sources, False))
+
+    sys.meta_path.insert(0, FrozenModules(sources, gives_way=False))
     modules.frozen.update(sources)
 
 
@@ -207,7 +213,10 @@ def _resolve_below(tree: Path, path: str) -> Path:
 
     Raises InvalidArgument if that would be outside `tree`.
     """
-    parts = path.split("/") if path.startswith("/") else path.replace(":", "").replace("\\", "/").split("/")
+    if path.startswith("/"):
+        parts = path.split("/")
+    else:  # The submitter runs on Windows.
+        parts = path.replace(":", "").replace("\\", "/").split("/")
     if ".." in parts or "\0" in path:
         raise InvalidArgument(f"the bundle of this job has the path {shown(path)}, which leads out of its directory")
     return tree.joinpath(*filter(None, parts))
@@ -219,11 +228,13 @@ def _with_pool_paths(sources: Sources, finder: FrozenModules) -> Sources:
     # Find where the pool would import each top-level package from.
     specs = {top: finder.usual_spec(top) for top in {name.partition(".")[0] for name in sources}}
     for name, source in sources.items():
-        top, *_ = parts = name.split(".")
-        if (spec := specs[top]) is not None and spec.has_location and spec.origin:
-            # `root_of` returns the directory that contains the top-level package.
-            stem = os.path.join(root_of(top, spec.origin), *parts)
-            relocated[name] = source._replace(
-                path=os.path.join(stem, "__init__.py") if source.is_package else f"{stem}.py"
-            )
+        parts = name.split(".")
+        spec = specs[parts[0]]
+        if spec is None or not spec.has_location or not spec.origin:
+            continue
+
+        # `root_of` returns the directory that contains the top-level package.
+        stem = os.path.join(root_of(parts[0], spec.origin), *parts)
+        path = os.path.join(stem, "__init__.py") if source.is_package else f"{stem}.py"
+        relocated[name] = source._replace(path=path)
     return relocated

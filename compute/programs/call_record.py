@@ -75,15 +75,17 @@ class RecordedCall:
         recorder.begin(self._recording, (function, programs.initializer), arguments)
         running.record_so_far = self._record_so_far  # A job that saves a value stores this record with it.
         # A job that continues from saved values also depends on the inputs of its earlier attempts.
-        if True in map(_MAY_HAVE_SAVED, running.metadata):
-            for earlier in filter(None, [job._saved.read_earlier_inputs() for job in running.jobs()]):
-                recorder.resume(self._recording, earlier)
+        if any(map(_MAY_HAVE_SAVED, running.metadata)):
+            earlier_records = [job._saved.read_earlier_inputs() for job in running.jobs()]
+            for earlier_record in filter(None, earlier_records):
+                recorder.resume(self._recording, earlier_record)
 
     def record_draws(self, drawn: Sequence[tuple[str, int]]) -> None:
         """Record the result of `Draws.find_unseeded`, so that a later program with a seed is warned too."""
         self._mark([f"{DRAWN}{package} {when}" for package, when in drawn])
 
     def _record_doubts(self) -> None:
+        """Add the doubts of this call and this process to the record. Reading the batch job's size is a doubt too."""
         footprint = self._recording.footprint
         running = self._running
         asks_for_size = footprint is not None and (VARIABLE, JOB_SIZE) in footprint.inputs
@@ -94,6 +96,7 @@ class RecordedCall:
             self._mark([WARNED + text for text in (*process_doubts, *self._running.doubts)])
 
     def _mark(self, names: Sequence[str]) -> None:
+        """Add markers to the record, in the form of missing variables with these names."""
         if marks := {(VARIABLE, name): (None, MISSING) for name in names}:
             self._recording.earlier_inputs = {**(self._recording.earlier_inputs or {}), **marks}
 
@@ -102,7 +105,8 @@ class RecordedCall:
         local_record = self.finish()
         for other_record in {*exchange(local_record)} - {local_record, b""}:
             self._recorder.resume(self._recording, other_record)
-        self._mark([ALL_RANKS] if is_batch else [])
+        if is_batch:
+            self._mark([ALL_RANKS])
 
     def store(self, record: bytes) -> None:
         """Save a record with each job of the call."""

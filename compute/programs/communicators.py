@@ -24,10 +24,16 @@ def warn_of_communicators(running: Running, comm: Any, function: Any, arguments:
 
     # Unwrap `functools.partial`, whose bound values count as arguments.
     while type(function) is partial:
-        function, arguments = function.func, [*arguments, *function.args, *function.keywords.values()]
-    # For a bound method, examine the object to which it is bound.
-    values = (argument.__self__ if type(argument) is MethodType else argument for argument in (function, *arguments))
-    for name in {type(value).__name__ for value in values if _holds_communicator(value)}:
+        arguments = [*arguments, *function.args, *function.keywords.values()]
+        function = function.func
+
+    holder_names = set[str]()
+    for argument in (function, *arguments):
+        value = argument.__self__ if type(argument) is MethodType else argument  # A method stands for its object.
+        if _holds_communicator(value):
+            holder_names.add(type(value).__name__)
+
+    for name in holder_names:
         running.log([
             f"{NOTE}a call with several ranks has received an instance of {name} that holds an MPI communicator. "
             "If it was built in another process, all ranks have the same copy, and the result may be wrong: create "

@@ -2,6 +2,7 @@
 
 import sys
 import time
+from collections.abc import Callable, Set
 from hashlib import sha256
 from pathlib import Path
 from types import FunctionType
@@ -13,7 +14,7 @@ from ..tasks.current_job import Running
 
 PAUSE_FACTOR: Final = 200  # The globals are searched again after this many times the duration of a search.
 WARNING: Final = "several workers draw the same numbers from copies of the generator {}: pass a seed to each call"
-Watched = list[tuple[str, Any, bytes]]
+Watched = list[tuple[str, Any, bytes]]  # the name, the object and the digest of the state of each generator
 
 
 class CopiedGenerators:
@@ -35,32 +36,15 @@ class CopiedGenerators:
         from ...capture.objects.generators import STATE_SETTERS
         from ...capture.state.seeds import digest_of_generators
 
-        # Search the globals of the user's modules, except for generators that a call is already known to have drawn
-        # from.
         watched = Watched()
         start_s = time.monotonic()
-        for module in (user_modules := {"__main__", *modules.frozen}):
-            namespace = modules.attributes_of(sys.modules.get(module)).copy()
-            # Also consider the attributes of instances of the user's classes. `__dictoffset__` is nonzero if an
-            # instance has a `__dict__`.
-            for name, value in [*namespace.items()]:
-                if type(value).__module__ in user_modules and type(value).__dictoffset__:
-                    namespace |= {
-                        f"{name}.{key}": attribute for key, attribute in vars(value).items() if is_generator(attribute)
-                    }
-
-            for name, value in namespace.items():
-                if is_generator(value) and (program, name) not in self._drawn:
-                    # Skip a generator that the module seems to seed, because one of its functions mentions both the
-                    # generator's name and a method such as `seed`.
-                    names_by_function = (
-                        item.__code__.co_names for item in namespace.values() if type(item) is FunctionType
-                    )
-                    if not any(
-                        name.rpartition(".")[2] in names and STATE_SETTERS.intersection(names)
-                        for names in names_by_function
-                    ):
-                        watched.append((name, value, digest_of_generators([value])))
+        user_modules = {"__main__", *modules.frozen}
+        for module in user_modules:
+            variables = _list_variables(module, user_modules, is_generator)
+            for name, value in variables.items():
+                is_candidate = is_generator(value) and (program, name) not in self._drawn
+                if is_candidate and not _seems_seeded(name, variables, STATE_SETTERS):
+                    watched.append((name, value, digest_of_generators([value])))
 
         # The longer this search has taken, the later the next one may run.
         self._next_s[key] = start_s + PAUSE_FACTOR * (time.monotonic() - start_s)
@@ -87,3 +71,20 @@ class CopiedGenerators:
 
 
 copied_generators: Final = CopiedGenerators()
+
+
+def _list_variables(module: str, user_modules: set[str], is_generator: Callable[[Any], bool]) -> dict[str, Any]:
+    """Return the globals of a module, and as "name.attribute" the generators in instances of the user's classes."""
+    variables: dict[str, Any] = modules.attributes_of(sys.modules.get(module)).copy()
+    for name, value in [*variables.items()]:
+        cls = type(value)
+        if cls.__module__ in user_modules and cls.__dictoffset__:  # The offset is nonzero if there is a `__dict__`.
+            variables |= {f"{name}.{key}": part for key, part in vars(value).items() if is_generator(part)}
+    return variables
+
+
+def _seems_seeded(name: str, variables: dict[str, Any], seeding_methods: Set[str]) -> bool:
+    """Return whether a function among a module's variables mentions both a generator and a method such as `seed`."""
+    short_name = name.rpartition(".")[2]
+    names_by_function = (value.__code__.co_names for value in variables.values() if type(value) is FunctionType)
+    return any(short_name in names and not seeding_methods.isdisjoint(names) for names in names_by_function)

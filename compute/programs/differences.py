@@ -96,8 +96,9 @@ class Differences:
                 mark_refusal(error, FUNCTION, [package])
             return error
 
-        has_taken_all_values = programs.failures == {}
-        return None if has_taken_all_values else programs.compare_state()
+        if programs.failures == {}:  # This worker has taken all of the program's values.
+            return None
+        return programs.compare_state()
 
     def compare_libraries(self) -> None:
         """Write a warning to the job's log for each imported library whose version differs from the program's."""
@@ -130,7 +131,9 @@ def _find_code_error(code: CodeComparison) -> InvalidArgument | None:
     if code.doubtful and (running := running_call()) is not None:
         running.log([f"{NOTE}{_describe_versions(code.doubtful)}: {CODE_REMEDY}"])
         code.doubtful.clear()
-    return InvalidArgument(_describe_versions(code.differing), CODE_REMEDY) if code.differing else None
+    if code.differing:
+        return InvalidArgument(_describe_versions(code.differing), CODE_REMEDY)
+    return None
 
 
 def _describe_versions(names: list[str]) -> str:

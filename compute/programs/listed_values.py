@@ -49,14 +49,14 @@ def buffer_of(
         except OSError as error:
             if error.errno not in (errno.ENOSPC, errno.EDQUOT, errno.EFBIG):
                 raise
-            _warn_once(origin.pool_directory or str(directory))
+            _warn_of_full_disk(origin.pool_directory or str(directory))
     data = bytearray()
     fetch(data.extend)
     return data
 
 
 @cache
-def _warn_once(directory: str) -> None:
+def _warn_of_full_disk(directory: str) -> None:
     sys.stderr.write(
         f"penstock: {directory} has no room for a large argument, so each call downloads its own copy: "
         "set the pool's TMPDIR to a directory on a larger disk\n"
@@ -73,12 +73,12 @@ def download(
     comes from a private executor's file, from a table if an earlier release has stored it, or else from the broker.
     """
     connection = origin.client._connection
-    id = f"{reference.user}/{name}"
+    value_id = f"{reference.user}/{name}"
     digest = sha256()
     if (path := _path_of(origin, reference, name)) is not None:
         write(Path(path).read_bytes())
         return
-    if job is None or id not in read_header_ids(job.headers):  # The job does not list it, so it is in a table.
+    if job is None or value_id not in read_header_ids(job.headers):  # The job does not list it, so it is in a table.
         announce(0)
         connection.run(rows.fetch(connection, reference, name, write))
         return
@@ -89,10 +89,10 @@ def download(
 
     try:
         # The first part comes with the total size. Then read the rest, starting after the first part.
-        size, (first,) = connection.run(parts.read_next_parts(job.queue, job.offset, id, 0, None))
+        size, (first,) = connection.run(parts.read_next_parts(job.queue, job.offset, value_id, 0, None))
         announce(size)
         write_part(first)
-        connection.run(parts.read(job.queue, job.offset, id, size, write_part, len(first)))
+        connection.run(parts.read(job.queue, job.offset, value_id, size, write_part, len(first)))
     except NotFound as error:
         raise InvalidArgument(f"the code or data of this job is gone: {error.message}", "submit it again") from error
     # The name of a value in the broker is the start of its hash. The name of an executor's file is not.

@@ -16,7 +16,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from itertools import count
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from ...common.errors import InvalidArgument
 from ...protocol.log_lines import NOTE
@@ -31,7 +31,13 @@ REMEDY: Final = (
     "`logging.FileHandler`"
 )
 
-Stamp = tuple[int, int, int]  # the size, the modification time and the inode of a path
+
+class Stamp(NamedTuple):
+    """What changes when a file is written or replaced. All numbers are 0 for a missing file."""
+
+    size: int
+    modified_ns: int
+    inode: int
 
 
 class LostFiles:
@@ -60,7 +66,7 @@ class LostFiles:
         self._module_count = len(sys.modules)
         changes = self._deliver_logs(running, self._find_changes())
         if self._is_shared:  # Another rank may already be writing in the call, so accept only empty files.
-            changes = {path: stamp for path, stamp in changes.items() if not stamp[0]}
+            changes = {path: stamp for path, stamp in changes.items() if not stamp.size}
         self._accept(running, changes)
 
     def end(self, running: Running) -> InvalidArgument | None:
@@ -86,14 +92,16 @@ class LostFiles:
             return changes
 
         # A rotation renames a file, so its inode says how much of it was there before.
-        old_sizes = {inode: size for size, _, inode in self._files.values()}
-        for path in sorted(log_paths, key=lambda path: changes[path][1]):
-            size, _, inode = self._files[path] = changes.pop(path)
-            old_size = old_sizes.get(inode, 0)
-            start = old_size if old_size <= size else 0
+        old_sizes = {stamp.inode: stamp.size for stamp in self._files.values()}
+        for path in sorted(log_paths, key=lambda path: changes[path].modified_ns):
+            stamp = changes.pop(path)
+            self._files[path] = stamp
+            start = old_sizes.get(stamp.inode, 0)
+            if start > stamp.size:  # The file has been emptied in between.
+                start = 0
             with suppress(FileNotFoundError), open(path, "rb") as file:  # A thread may have rotated it again.
                 file.seek(start)
-                running.log_output(file.read(size - start).decode(errors="replace"), is_stderr=True)
+                running.log_output(file.read(stamp.size - start).decode(errors="replace"), is_stderr=True)
         return changes
 
     def _is_last_rank(self) -> bool:
@@ -123,6 +131,7 @@ class LostFiles:
         )
 
     def _find_changes(self) -> dict[str, Stamp]:
+        """Return the new and the changed files. The directory is not searched if the `_settled` stamps still hold."""
         if self._settled and all(_read_stamp(path) == stamp for path, stamp in self._settled.items()):
             return {}
         changes = {path: stamp for path, stamp in self._list_files().items() if self._files.get(path) != stamp}
@@ -140,11 +149,13 @@ class LostFiles:
             directories[directory] = _read_stamp(directory)
             files |= {path: _read_stamp(path) for path in (os.path.join(directory, name) for name in names)}
 
-        changed_ns = max((modified_ns for _, modified_ns, _ in directories.values()), default=0)
-        is_settled = changed_ns + TICK_NS < started_ns
-        # A program may have thousands of modules, which are too many to check after each call.
-        data_files = {path: stamp for path, stamp in files.items() if not path.endswith(".py")}
-        self._settled = directories | data_files if is_settled else {}
+        changed_ns = max((stamp.modified_ns for stamp in directories.values()), default=0)
+        if changed_ns + TICK_NS < started_ns:
+            # A program may have thousands of modules, which are too many to check after each call.
+            data_files = {path: stamp for path, stamp in files.items() if not path.endswith(".py")}
+            self._settled = directories | data_files
+        else:
+            self._settled = {}
         return files
 
 
@@ -170,5 +181,5 @@ def _claim_copy(unpacked: Path) -> tuple[Path, int]:
 def _read_stamp(path: str) -> Stamp:
     with suppress(OSError):  # A thread or another rank has just removed the file.
         status = os.lstat(path)
-        return status.st_size, status.st_mtime_ns, status.st_ino
-    return 0, 0, 0
+        return Stamp(status.st_size, status.st_mtime_ns, status.st_ino)
+    return Stamp(0, 0, 0)

@@ -69,30 +69,37 @@ class ProgramStates:
         """
         # The header is either the path of a file, or just the hash of a value that the broker stores.
         directory, digest = os.path.split(header)
-        self._fetch = (lambda name: _read_file(Path(directory, name))) if directory else fetch
+        if directory:
+            self._fetch = lambda name: _read_file(Path(directory, name))
+        else:
+            self._fetch = fetch
+
         if directory and not os.path.isdir(directory):
             log.warning("this call runs without sys.argv and without its program's changes to modules and os.environ")
         elif "values" in (description := self._load_description(header, lambda: self._fetch(digest))):
             # The lambda lets the receiver use whichever `_fetch` a later call of this method sets.
             self._receiver = self._receiver or Receiver(space, lambda name: self._fetch(name), directory)
-            # Start to watch for unseeded random numbers, which matter if results are reused or the call has MPI ranks.
-            if "seeded" in description and (description["reuses"] or is_on_ranks()):
-                self._draws = self._draws or Draws()
-                self._seeded = description["seeded"]
-                self._watched_s = {}
-                self._draws.begin()
-
-            # Install the values. Installing them may import modules, which may seed generators.
-            self._receiver.take(description)
-            if self._draws is not None:
-                self._draws.record_import_seeds()
-
-            # Log the receiver's warnings, and store them with all later results.
-            while self._receiver.warnings:
-                self._warn_once(running, text := self._receiver.warnings.pop(0))
-                process_doubts[text] = None
+            self._install_values(running, self._receiver, description)
             keep_state()
         return None if self._receiver is None else self._receiver.failures
+
+    def _install_values(self, running: Running, receiver: Receiver, description: dict[str, Any]) -> None:
+        """Let the receiver take a description. Log its warnings, and store them with all later results."""
+        # Start to watch for unseeded random numbers, which matter if results are reused or the call has MPI ranks.
+        if "seeded" in description and (description["reuses"] or is_on_ranks()):
+            self._draws = self._draws or Draws()
+            self._seeded = description["seeded"]
+            self._watched_s = {}
+            self._draws.begin()
+
+        receiver.take(description)
+        if self._draws is not None:  # Taking the values may have imported modules that seed generators.
+            self._draws.record_import_seeds()
+
+        while receiver.warnings:
+            warning = receiver.warnings.pop(0)
+            self._warn_once(running, warning)
+            process_doubts[warning] = None
 
     def watch_draws(self, running: Running, name: str, has_initializer: bool) -> Callable[[], list[tuple[str, int]]]:
         """Start to watch which global random number generators a call of the function `name` uses without a seed.
@@ -102,9 +109,10 @@ class ProgramStates:
         watched, which is the case for most calls in quick succession (see WATCH_S).
         """
         # A call that continues from a checkpoint may restore the state of a generator instead of seeding it.
-        draws = None if any(job.may_have_saved for job in running.metadata) else self._draws
+        may_restore = any(job.may_have_saved for job in running.metadata)
+        draws = self._draws
         now_s = time.monotonic()
-        if draws is None or now_s < self._watched_s.get(name, 0) + WATCH_S:
+        if may_restore or draws is None or now_s < self._watched_s.get(name, 0) + WATCH_S:
             return list  # Calling `list` returns an empty list.
         self._watched_s[name] = now_s
         draws.begin()
@@ -163,16 +171,17 @@ class ProgramStates:
         only if the program `may_see_libraries`.
         """
         if header not in self._comparisons:
+            description = {}
             try:
-                # Only a hash names a description that the broker stores. The path of a file is ignored.
-                description = self._load_description(header, lambda: fetch(header)) if header.isalnum() else {}
+                if header.isalnum():  # Only a hash names a description that the broker stores. A path is ignored.
+                    description = self._load_description(header, lambda: fetch(header))
             except (InvalidArgument, PermissionDenied) as error:
                 self._warn_once(running, f"the pool cannot compare its values with the program's: {error.message}")
-                description = {}
             self._comparisons[header] = Comparison(description, may_see_libraries)
         return self._comparisons[header]
 
     def _load_description(self, header: str, read: Callable[[], Any]) -> dict[str, Any]:
+        """Return the description that `header` names. Unless it is cached, `read` is called to get its bytes."""
         if header not in self._descriptions:
             if len(self._descriptions) >= DESCRIPTIONS_MAX:
                 self._descriptions = {}
@@ -182,8 +191,10 @@ class ProgramStates:
         return self._descriptions[header]
 
     def _warn_once(self, running: Running, text: str) -> None:
-        if (mark := (str(running.headers.get(BUNDLE)), text)) not in self._warned:
-            self._warned.add(mark)
+        """Write a warning to the job's log, unless its program has already had it from this process."""
+        bundle_and_text = str(running.headers.get(BUNDLE)), text
+        if bundle_and_text not in self._warned:
+            self._warned.add(bundle_and_text)
             running.log([NOTE + text])
 
 

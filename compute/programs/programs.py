@@ -2,6 +2,8 @@
 
 This is the program's code bundle, its global variables, and its large argument values. A call by name needs little of
 that, so this module imports most of `capture/` on first use.
+
+The *state* is what the program has changed in its modules and libraries. A *namespace* has the globals of its script.
 """
 
 import sys
@@ -104,7 +106,8 @@ class Programs:
             self._unchecked_use = UncheckedUse()
         tree = enter(bundle, cache, pool_finder, claim_tree)
         self.protect_output_files(bundle)
-        self._read_files = None if bundle.only_for else ReadFiles([running.origin.pool_directory])
+        if not bundle.only_for:
+            self._read_files = ReadFiles([running.origin.pool_directory])
         self.entered = Entered(reference.digest, bundle, cache, keep_state, tree)
         return bundle
 
@@ -159,7 +162,7 @@ class Programs:
     def watch_draws(self, running: Running | None, function: Any) -> Callable[[], list[tuple[str, int]]]:
         """Call `ProgramStates.watch_draws` if this worker gets the values of its program."""
         if running is None or self.failures is None:
-            return list
+            return list  # Calling `list` reports no draws.
         function = function.func if type(function) is partial else function
         name = str(getattr(function, "__qualname__", type(function).__qualname__))
         return self._states.watch_draws(running, name, self.initializer is not None)
@@ -201,14 +204,7 @@ class Programs:
         # The namespace is removed here and inserted again below, which keeps the dictionary in the order of last use.
         space = self._namespaces.pop(name, None)
         if space is None:
-            from ...capture.objects.unpickling import Namespace
-
-            space = Namespace()
-            if self.entered is not None and (path := script_path_of(self.entered.bundle, self.entered.tree)):
-                space.module.__file__ = path
-                if may_import_script(self.entered.bundle, path):
-                    # Without a spec, the processes that `multiprocessing` spawns import the script from `__file__`.
-                    space.module.__spec__ = None
+            space = self._create_namespace()
             if len(self._namespaces) >= NAMESPACES_MAX:
                 del self._namespaces[next(iter(self._namespaces))]  # Drop the least recently used namespace.
 
@@ -217,16 +213,31 @@ class Programs:
             sys.modules["__main__"] = space.module
         return space
 
+    def _create_namespace(self) -> Namespace:
+        """Return an empty namespace, whose module has the path of the program's script if that is known."""
+        from ...capture.objects.unpickling import Namespace
+
+        space = Namespace()
+        if self.entered is not None and (path := script_path_of(self.entered.bundle, self.entered.tree)):
+            space.module.__file__ = path
+            if may_import_script(self.entered.bundle, path):
+                # Without a spec, the processes that `multiprocessing` spawns import the script from `__file__`.
+                space.module.__spec__ = None
+        return space
+
+    def _find_initializer(self, running: Running) -> bytes:
+        """Return the packed initializer that has to run before a call, or b"" if there is none."""
+        if self.entered is not None:
+            return self.entered.bundle.initializer
+        # Without a loaded bundle, the initializer runs only in `penstock.testing`, and not in a pool.
+        reference = reference_in(running.headers)
+        if reference is None or running.origin.pool_directory:
+            return b""
+        return fetch_bundle_of(running, reference).initializer
+
     def _initialize(self, running: Running, space: Namespace, fetch: Fetch) -> BaseException | None:
         """Run the executor's initializer if there is one, and return the exception that it raised, or None."""
-        if self.entered is not None:
-            packed = self.entered.bundle.initializer
-        else:
-            # Without a loaded bundle, the initializer runs only in `penstock.testing`, and not in a pool.
-            reference = reference_in(running.headers)
-            packed = b""
-            if reference is not None and not running.origin.pool_directory:
-                packed = fetch_bundle_of(running, reference).initializer
+        packed = self._find_initializer(running)
         if not packed:
             # The caller adds an entry for each bundle, so keep the dictionary bounded.
             if len(self._initializer_errors) >= PROGRAMS_MAX:

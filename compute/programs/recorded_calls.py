@@ -35,9 +35,11 @@ def holds_old_inputs() -> bool:
 
 def start_recorded_call(running: Running | None) -> RecordedCall | None:
     """Start recording the running call if it runs in a pool, and the result of one of its jobs may be reused."""
-    if running is not None and running.origin.pool_directory:
-        for job in running.metadata:
-            if job.headers and type(key := job.headers.get(RECORDED)) is str:
-                recorder = _recorders[0] if _recorders else start_recorder(running.origin.pool_directory)
-                return recorder.start_call(running, key)
+    if running is None or not running.origin.pool_directory:
+        return None
+    for job in running.metadata:
+        if job.headers and type(key := job.headers.get(RECORDED)) is str:
+            if not _recorders:
+                start_recorder(running.origin.pool_directory)
+            return _recorders[0].start_call(running, key)
     return None

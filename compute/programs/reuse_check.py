@@ -28,7 +28,8 @@ def mark_other_code(function: Task[..., Any] | Callable[..., Any]) -> None:
     """
     running = running_call()
     assert running is not None
-    if isinstance(function, Task) and function.batch and function.collective and not running.origin.pool_directory:
+    is_mpi_batch = isinstance(function, Task) and function.batch and function.collective
+    if is_mpi_batch and not running.origin.pool_directory:
         _record_no_inputs(running)
 
     for job in running.metadata:
@@ -54,11 +55,11 @@ def _digest_of(function: Task[..., Any] | Callable[..., Any]) -> str:
     """Return the cached digest of the code and globals of a task or function, or "" if it has no reliable digest."""
     if function not in _local_digests:
         try:
-            _local_digests[function] = reuse_header_of(
-                fingerprint_of(function)
-                if isinstance(function, Task)
-                else Fingerprint(function, Scope(read_loaded_sources))
-            )
+            if isinstance(function, Task):
+                fingerprint = fingerprint_of(function)
+            else:
+                fingerprint = Fingerprint(function, Scope(read_loaded_sources))
+            _local_digests[function] = reuse_header_of(fingerprint)
         except Doubt:
             _local_digests[function] = ""
     return _local_digests[function]

@@ -27,6 +27,16 @@ SHARED_SUFFIX: Final = ".shared"
 Fetch = Callable[[Callable[[bytes], object], Callable[[int], object]], None]
 
 
+class _Entry(NamedTuple):
+    used_s: float  # the time of the last use
+    size: int
+    path: Path
+
+    @property
+    def is_shared(self) -> bool:
+        return self.path.suffix == SHARED_SUFFIX
+
+
 class ValueCache(NamedTuple):
     """One job's view of the cache. `needed` has the names of its values, and `pool_directory` is "" outside a pool."""
 
@@ -57,12 +67,13 @@ class ValueCache(NamedTuple):
                 with draft.open("wb") as file:
                     fetch(file.write, self._free_space)
                 buffer = load_private_buffer(draft, is_shared=True)
-                draft.rename(self.directory / (name + SHARED_SUFFIX * is_shared))  # The suffix only if shared.
+                draft.rename(self.directory / (name + SHARED_SUFFIX if is_shared else name))
             finally:
                 draft.unlink(missing_ok=True)
             return buffer
 
     def _open(self, name: str, is_shared: bool) -> Any:
+        """Return a cached value, and mark it as shared if it `is_shared`. Raises FileNotFoundError if it is missing."""
         single_path = self.directory / name
         shared_path = self.directory / (name + SHARED_SUFFIX)
         with suppress(FileNotFoundError):
@@ -75,10 +86,8 @@ class ValueCache(NamedTuple):
     def _free_space(self, size: int) -> None:
         """Delete the least recently used values that exceed the limits. Raises OSError if `size` bytes do not fit."""
         entries = self._list_unneeded()
-        # Each entry is (time of the last use, size, path). Find what would be left if all of them were deleted.
-        available_bytes = (
-            shutil.disk_usage(self.directory).free + sum(entry[1] for entry in entries) - SPARE_BYTES - size
-        )
+        deletable_bytes = sum(entry.size for entry in entries)
+        available_bytes = shutil.disk_usage(self.directory).free + deletable_bytes - SPARE_BYTES - size
         if available_bytes < 0:
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC), str(self.directory))
 
@@ -86,20 +95,22 @@ class ValueCache(NamedTuple):
         oldest_s = time.time() - UNUSED_S
         # Keep values while the budget lasts: first the shared values, then the others, each group from the most
         # recently used on. The others get at most SINGLE_BYTES of what is left.
-        for used_s, length, path in sorted(entries, key=lambda entry: (entry[2].suffix != SHARED_SUFFIX, -entry[0])):
-            budget_bytes = budget_bytes if path.suffix == SHARED_SUFFIX else min(budget_bytes, SINGLE_BYTES)
-            if length <= budget_bytes and used_s >= oldest_s:
-                budget_bytes -= length
+        for entry in sorted(entries, key=lambda entry: (not entry.is_shared, -entry.used_s)):
+            if not entry.is_shared:
+                budget_bytes = min(budget_bytes, SINGLE_BYTES)
+            if entry.size <= budget_bytes and entry.used_s >= oldest_s:
+                budget_bytes -= entry.size
             else:
-                path.unlink(missing_ok=True)
+                entry.path.unlink(missing_ok=True)
 
-    def _list_unneeded(self) -> list[tuple[float, int, Path]]:
-        """Return the time of the last use, the size and the path of each value that this job does not need."""
+    def _list_unneeded(self) -> list[_Entry]:
+        """Return the cached values that this job does not need."""
         entries = []
         # The limits apply to the whole pool, so search the directories of its other bundles too.
         directories = {self.directory}
         with suppress(FileNotFoundError):  # Other processes delete files and directories at the same time.
-            directories.update(Path(self.pool_directory).glob("bundles*/*/values") if self.pool_directory else ())
+            if self.pool_directory:
+                directories.update(Path(self.pool_directory).glob("bundles*/*/values"))
 
         for directory in directories:
             with suppress(FileNotFoundError):
@@ -107,5 +118,5 @@ class ValueCache(NamedTuple):
                     if directory != self.directory or path.stem not in self.needed:
                         with suppress(FileNotFoundError):
                             status = path.stat()
-                            entries.append((status.st_mtime, status.st_size, path))
+                            entries.append(_Entry(status.st_mtime, status.st_size, path))
         return entries
