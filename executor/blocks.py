@@ -72,8 +72,8 @@ class BlockFuture(JobFuture):
 
     def results(self, timeout: float | None) -> Iterable[Any]:
         """Wait for the block, and return the results of the calls that it has run. A failed call raises in its turn."""
-        results: list[Any]
-        results, packed, errors = self.result(timeout)
+        outcomes: tuple[list[Any], Any, Any] = self.result(timeout)
+        results, packed, errors = outcomes
         is_complete = len(results) + len(self.single_futures) == self.count
         if is_complete and not packed and not errors:
             return results

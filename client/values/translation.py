@@ -348,6 +348,9 @@ def _read_other(converter: Converter, reading: Reading, plain: Any) -> Any:
         return adapter(plain)
     if reading.is_event:
         raise TypeError("JSON cannot be converted to this class")
+    is_container = converter.cls in SEQUENCES or converter.cls in MAPPINGS
+    if is_container and reading.is_written and type(plain) in BUILT_INS:
+        raise MismatchError(converter, plain)
     return plain
 
 

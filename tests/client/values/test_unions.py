@@ -2,8 +2,8 @@
 
 import enum
 import typing
-from collections import Counter, OrderedDict
-from collections.abc import Sequence
+from collections import Counter, OrderedDict, deque
+from collections.abc import Iterable, MutableMapping, MutableSet, Sequence
 from dataclasses import dataclass
 from datetime import date, datetime, timedelta
 from decimal import Decimal
@@ -15,6 +15,9 @@ import pytest
 from typing_extensions import TypedDict
 
 from penstock import task
+from penstock.client.values.converter import find_converter
+from penstock.client.values.plain_values import TEXT
+from penstock.client.values.translation import rebuild
 
 
 class Level(enum.Enum):
@@ -147,3 +150,13 @@ def test_an_item_keeps_a_class_that_another_member_of_the_union_names(broker, cl
     job = show.submit(client, value)
     broker.run_tasks("items", show)
     assert job.result(60) == repr(value)
+
+
+class Ranked(TypedDict):
+    rank: Rank
+
+
+@pytest.mark.parametrize("container", [MutableSet[int], deque[int], Iterable[int], MutableMapping[str, int]])
+def test_a_container_does_not_take_the_written_number_of_another_member(container):
+    converter = find_converter(dict[str, container] | Ranked)
+    assert repr(rebuild(converter, {"rank": 1}, "the argument", TEXT)) == repr({"rank": Rank.FIRST})
