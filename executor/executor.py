@@ -71,18 +71,20 @@ class Executor(futures.Executor):
 
     **Code.** Your program's own modules, meaning the `.py` files that are not installed, are read at the first call and
     sent as a bundle of at most 256 MiB. A pool with `--allow '*'` runs the bundle. Any other pool runs its own files,
-    and you get a warning if they differ. Installed libraries and compiled extensions are not sent. A function from the
-    script or a notebook needs a pool with the same Python version. The script's globals that it uses are sent along,
-    and must be picklable.
+    and the call fails if they differ in more than comments and layout. Installed libraries and compiled extensions are
+    not sent. A function from the script or a notebook needs a pool with the same Python version. The script's globals
+    that it uses are sent along, and must be picklable.
 
     **State.** Worker processes import modules again. With `Executor.local()` or `state=True`, they also get what your
     program has changed in its own modules, common settings of libraries, and `sys.argv`. Otherwise calls see no
-    command-line arguments, and a warning names the values that differ. If a worker's import would empty a file that
-    your program has open for writing, the call fails instead. Modules may open files for appending, and empty lock
-    files in any mode.
+    command-line arguments, and fail if a global that they can reach has another value in the pool. If the script has
+    configured a library with a setter that workers do not repeat, `submit` raises `InvalidArgument` unless there is an
+    `initializer`. If a worker's import would empty a file that your program has open for writing, the call fails
+    instead. Modules may open files for appending, and empty lock files in any mode.
 
     **Working directory.** Calls run in the pool's working directory, unless the function is from a module that the pool
-    lacks. With `initializer`, `env`, `files`, `state` or `bundle=True`, the executor gets worker processes of its own,
+    lacks. If the pool's host can see your directory, a call fails if it opens a relative path that is another file
+    there. With `initializer`, `env`, `files`, `state` or `bundle=True`, the executor gets worker processes of its own,
     which run in your program's working directory; these options imply `pickled=True`. If the pool's host lacks that
     directory, the calls run in a temporary copy. A call that leaves a new or changed file there fails with an error
     that names the file, because the pool deletes the copy. Return the data instead, and keep caches in
@@ -123,8 +125,8 @@ class Executor(futures.Executor):
         files: Paths or glob patterns of data files to send, for pools that do not share your disk. A directory stands
             for its files. Hidden files match only if the pattern has the dot. Calls open the files by a relative path,
             or relative to `__file__`. A pool that shares your disk reads the originals.
-        bundle: `None` sends your modules, and `False` sends only the calls. `True` also gives the executor worker
-            processes of its own.
+        bundle: `None` sends your modules. `False` sends only the calls, and compares nothing. `True` also gives
+            the executor worker processes of its own.
         state: Send the values that your program has changed in its own modules, the settings of libraries, and
             `sys.argv`. **Anyone who may read the queue can then read them.**
         reuse: `True`, or the greatest age of a result, such as `"30d"`. A call with the same arguments and the same
