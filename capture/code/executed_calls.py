@@ -38,6 +38,14 @@ class _Step(NamedTuple):
     branches: tuple[tuple[ast.expr, bool], ...]  # each condition, and the value that leads to the node
 
 
+class _Progress(NamedTuple):
+    """How far a scope has run."""
+
+    scope: _Scope
+    line: int  # the line that it has reached
+    has_returned: bool
+
+
 class _Script(NamedTuple):
     cells: list[ast.Module]  # A script has one cell.
     functions: list[_Function]  # including methods and nested functions
@@ -48,21 +56,29 @@ class _Script(NamedTuple):
 def list_executed_calls() -> Iterator[ExecutedCall]:
     """Yield the calls in the scopes that have begun to run, and in the script's functions that these have called."""
     script = _parse_script(tuple(script_texts()))
-    unsearched = dict(script.callees)
-    pending = [(scope, line, False) for scope, line in _find_positions(script)]
+    unsearched_functions = dict(script.callees)  # Each is searched once, however often it was called.
+    pending = [_Progress(scope, line, has_returned=False) for scope, line in _find_positions(script)]
 
     while pending:
         scope, line, has_returned = pending.pop(0)
         for node, branches in _list_steps(scope):
             callee = _get_callee(node, line)
-            effects = _list_effects(node, line)
-            if (callee not in unsearched and not effects) or _is_skipped(branches, script):
+            calls_for_effect = _list_effects(node, line)
+            is_new_callee = callee in unsearched_functions
+            if not is_new_callee and not calls_for_effect:
+                continue
+            if _is_skipped(branches, script):  # The step is in a branch that has not run.
                 continue
 
-            if callee in unsearched:
-                pending.append((unsearched.pop(callee), _END, True))
-            for call in effects:
-                yield ExecutedCall(call, isinstance(node, ast.With), isinstance(scope, ast.Module), has_returned)
+            if is_new_callee:  # Its call has finished, so search its whole body.
+                pending.append(_Progress(unsearched_functions.pop(callee), _END, has_returned=True))
+            for call in calls_for_effect:
+                yield ExecutedCall(
+                    call,
+                    is_context=isinstance(node, ast.With),
+                    is_at_top_level=isinstance(scope, ast.Module),
+                    has_returned=has_returned,
+                )
 
 
 def _find_positions(script: _Script) -> list[tuple[_Scope, int]]:

@@ -159,20 +159,30 @@ def _words_after(marker: str, words: Sequence[str]) -> list[str]:
 def _library_directories(environment: Mapping[Any, Any], texts: Sequence[str], directories: Sequence[str]) -> list[str]:
     """Return the directories that a command or its scripts may have in LD_LIBRARY_PATH.
 
-    An unknown start of a path, as in `$HERE/lib`, may stand for any of the directories in `directories`.
+    `texts` are the command's arguments and the texts of its scripts. A relative path, or one with an unknown start as
+    in `$HERE/lib`, may begin in any of `directories`.
     """
     inherited = next((environment[key] for key in environment if os.fsdecode(key) == "LD_LIBRARY_PATH"), "")
     entries = [*filter(None, os.fsdecode(inherited).split(":"))]
 
-    # Also take the words of each assignment in `texts`, both with their variables expanded and without them.
     for value in re.findall(r"\bLD_LIBRARY_PATH=(.*)", "\n".join(texts)):
-        without_variables = re.sub(r"\$\w+", " ", value)
-        for word in [".", *re.findall(r"[\w.~/+-]+", f"{os.path.expandvars(value)} {without_variables}")]:
-            entries += os.path.expanduser(word), f"./{word}"
+        entries += _guess_path_entries(value)
 
     # Resolve each entry in each directory, and keep the distinct results that exist.
     candidates = dict.fromkeys(os.path.join(directory, entry) for entry in entries for directory in directories)
     return [*filter(os.path.isdir, candidates)]
+
+
+def _guess_path_entries(value: str) -> Iterator[str]:
+    """Yield the paths that the value in a shell's assignment may stand for, without running the shell."""
+    # A script may set a variable itself, so read the value both with our values of its variables and without them.
+    expanded = os.path.expandvars(value)
+    without_variables = re.sub(r"\$\w+", " ", value)
+    paths = re.findall(r"[\w.~/+-]+", f"{expanded} {without_variables}")
+
+    for path in [".", *paths]:  # "." stands for an entry that is wholly unknown, such as `$HERE`.
+        yield os.path.expanduser(path)
+        yield f"./{path}"  # `$HERE/lib` has become `/lib`, which has to be tried as a relative path too.
 
 
 def _scan_program(name: str) -> _ElfReferences:

@@ -53,17 +53,25 @@ class SecretFiles:
     def _read_secret_paths(self) -> list[Path]:
         """Return the configuration file and its password files, if it has destinations for notifications.
 
-        Return [] if it has none, cannot be read, or is unchanged since the last call.
+        Return [] if it has none, cannot be read, or is unchanged since the last call. If it has changed, also record
+        its change time and inode, and update `programs`.
         """
         source = self._source
+        if source is None:
+            return []
+
         with suppress(OSError, InvalidArgument):  # The user is still editing the file.
-            if source is not None and (status := source.stat()).st_ctime_ns != self._changed_ns:
-                self._changed_ns = status.st_ctime_ns
-                self._inode = status.st_ino
-                destinations = config_file.load(source).notify.destinations
-                words = [word for destination in destinations for word in destination.command[:1]]
-                self.programs = [os.path.abspath(word) for word in words if os.path.isfile(word)]
-                if destinations:
-                    passwords = (destination.password_file for destination in destinations)
-                    return [source, *(source.parent / name for name in passwords if name)]
+            status = source.stat()
+            if status.st_ctime_ns == self._changed_ns:
+                return []
+            self._changed_ns = status.st_ctime_ns
+            self._inode = status.st_ino
+
+            destinations = config_file.load(source).notify.destinations
+            executables = [destination.command[0] for destination in destinations if destination.command]
+            self.programs = [os.path.abspath(path) for path in executables if os.path.isfile(path)]
+
+            if destinations:
+                password_files = (destination.password_file for destination in destinations)
+                return [source, *(source.parent / name for name in password_files if name)]
         return []
