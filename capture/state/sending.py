@@ -154,15 +154,19 @@ class StateSender:
         """
         roots = [code for function in functions for code in _code_in(function)]
 
-        # Find out whether the changes to libraries differ from last time, and bring the description up to date.
+        # Refresh the script's changes to libraries. Only settings have a quick check, so list other kinds every time.
         old_digests = [contents.result for _, contents in self._changes.values()]
         if not self._has_same_settings() or any(change.kind != SETTING for change, _ in self._changes.values()):
             self._find_changes()
-        is_changed = old_digests != [contents.result for _, contents in self._changes.values()]
-        is_outdated = is_changed or self._parts.fingerprint != fingerprint
-        self.update({id(getattr(root, "__code__", root)): root for root in roots}, is_forced=is_outdated)
+        have_libraries_changed = old_digests != [contents.result for _, contents in self._changes.values()]
 
-        if is_outdated or self._parts.state_digest != self.digest:
+        # Refresh the description. `update` may skip its search, so force one if the libraries or the functions differ.
+        needs_search = have_libraries_changed or self._parts.fingerprint != fingerprint
+        roots_by_id: dict[object, Any] = {id(getattr(root, "__code__", root)): root for root in roots}
+        self.update(roots_by_id, is_forced=needs_search)
+
+        is_cache_stale = needs_search or self._parts.state_digest != self.digest
+        if is_cache_stale:
             reach = reach_of(roots, [])
             digests = self._digest_parts(reach)
             stateful_names = frozenset(Reach(reach.stateful_functions, (), is_rough=True).names)
@@ -318,35 +322,37 @@ class StateSender:
         """Return a description with only short digests of the state, or an empty dictionary if there are none.
 
         This is for a shared pool, which compares the digests with its own values. Warn about the state that it lacks.
+        `assigned` has the keys that the script assigns to.
         """
+        self._warn_of_command_line(reach)
+
+        keys = _select_compared_keys(reach, assigned)
+        value_digests = [[key, reach.values[key].result[:SHORT_DIGEST_BYTES]] for key in keys]
+        value_demands = self._make_demands(keys, reach, assigned)
+        change_digests, change_demands = self._digest_changes(reach)
+
+        # An MPI rank does not compare the values that depend on the rank. Each entry is a pair (key, is_certain).
+        rank_keys = [(key, True) for key in keys if key not in assigned and is_of_rank(key)]
+
+        digests = value_digests + change_digests
+        if not digests:
+            return {}
+        return {
+            "digests": digests,
+            "demands": [*value_demands, *change_demands],
+            "of_ranks": rank_keys,
+            "modules": reach.modules,
+            "reuses": self.reuses,
+        }
+
+    def _warn_of_command_line(self, reach: Reach) -> None:
+        """Warn if the calls may read the program's command-line arguments, which a shared pool does not get."""
         reads_arguments = not reach.names.isdisjoint(_COMMAND_LINE) or ("sys", "argv") in self._roots
         if reads_arguments and len(sys.argv) > 1:
             warn_once(
                 "calls on a shared pool see no command-line arguments in sys.argv: pass the values as arguments, "
                 "or write Executor(state=True) if the pool's users may see them"
             )
-
-        # Compare the user's values that the calls do not write, and that do not vary between processes or runs.
-        keys = [key for key in reach.values if is_own_module(key[0]) and key[-1] not in reach.written]
-        keys = [key for key in keys if key in assigned or not _varies(key)]
-        digests = [[key, reach.values[key].result[:SHORT_DIGEST_BYTES]] for key in keys]
-        demands: list[tuple[Key | str, Demand]] = [*self._make_demands(keys, reach, assigned)]
-
-        change_digests, change_demands = self._digest_changes(reach)
-        digests += change_digests
-        demands += change_demands
-
-        # Also list the values that depend on the MPI rank, which a rank does not compare.
-        rank_keys = [(key, True) for key in keys if key not in assigned and is_of_rank(key)]
-        if not digests:
-            return {}
-        return {
-            "digests": digests,
-            "demands": demands,
-            "of_ranks": rank_keys,
-            "modules": reach.modules,
-            "reuses": self.reuses,
-        }
 
     def _digest_changes(self, reach: Reach) -> tuple[list[list[Any]], list[tuple[Key | str, Demand]]]:
         """Return the short digests and the demands of the changes that a shared pool compares, each after its key.
@@ -568,6 +574,16 @@ def _find_assigned_keys() -> set[Key]:
         if is_importable(key[0]) and type(function := value_at(key)) is FunctionType:
             keys.update((function.__globals__["__name__"], name) for name in uses_of(function.__code__).rebound)
     return keys
+
+
+def _select_compared_keys(reach: Reach, assigned: set[Key]) -> list[Key]:
+    """Return the keys of the user's values that a shared pool compares with its own.
+
+    The values that the calls write are left out. So are those that vary between processes or runs, unless the script
+    has `assigned` them.
+    """
+    unwritten_keys = [key for key in reach.values if is_own_module(key[0]) and key[-1] not in reach.written]
+    return [key for key in unwritten_keys if key in assigned or not _varies(key)]
 
 
 def _has_part_in(key: Key, keys: Iterable[Key]) -> bool:

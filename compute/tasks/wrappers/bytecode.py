@@ -148,39 +148,49 @@ class WrapperCode:
 
         Tasks that release 0.9.0 has pickled name this method.
         """
-        # Find out which parameters of the helper receive the variables. `names` maps ARGS and KWARGS to their names.
         parameters = inspect.getargs(helper.__code__)
         positional_count = helper.__code__.co_argcount
         bound = dict(zip(parameters.args[:positional_count], arguments, strict=False))
-        names = {value.holds: name for name, value in bound.items() if value.holds}
-        # Without spreading, exactly two arguments must hold variables, and they must hold different ones.
-        gets_each_once = len(names) == 2 and sum(bool(value.holds) for value in arguments) == 2
-        if self._depth == _DEPTH_MAX or not (is_spread or gets_each_once):
+        if self._depth == _DEPTH_MAX:
             return None
 
-        args: str | None
-        kwargs: str | None
-        if not is_spread:
-            args, kwargs = names[ARGS], names[KWARGS]
-        else:
+        # Find the names that the two variables have inside the helper.
+        if is_spread:
             args, kwargs = parameters.varargs, parameters.varkw
-            # The helper's keyword-only parameters take keys from `kwargs`. If it lacks `*args` or `**kwargs`, it
-            # accepts further arguments in only one form.
-            self.keys.update(parameters.args[positional_count:])
-            if len(arguments) >= positional_count and not (args and kwargs):
-                self._flow.needs |= ARGS if args else KWARGS
+            self._record_spread_call(parameters, positional_count, len(arguments))
+        elif names := _find_receiving_parameters(bound, arguments):
+            args, kwargs = names
+        else:
+            return None
 
-        # Analyze the helper's own code, and merge the findings.
-        bound_values = {name: value.constant for name, value in bound.items()}
-        helper_code = WrapperCode(helper, args, kwargs, self._inner, bound_values, self._depth + 1)
+        constants = {name: value.constant for name, value in bound.items()}
+        helper_code = WrapperCode(helper, args, kwargs, self._inner, constants, self._depth + 1)
+        # The helper's `*args` equals the wrapper's only if the other arguments exactly fill its positional parameters.
+        self._merge_helper(helper_code, call_shifts_args=is_spread and len(arguments) != positional_count)
+        return helper_code._result
+
+    def _record_spread_call(self, parameters: inspect.Arguments, positional_count: int, argument_count: int) -> None:
+        """Record what a helper's signature requires of the `*args` and `**kwargs` with which it is called.
+
+        The helper has `positional_count` positional parameters, and gets `argument_count` arguments before `*args`.
+        """
+        keyword_only_names = parameters.args[positional_count:]
+        self.keys.update(keyword_only_names)
+
+        # Once its positional parameters are filled, a helper without `*args` or `**kwargs` accepts at most one form.
+        accepts_both_forms = parameters.varargs and parameters.varkw
+        if argument_count >= positional_count and not accepts_both_forms:
+            self._flow.needs |= ARGS if parameters.varargs else KWARGS
+
+    def _merge_helper(self, helper_code: WrapperCode, call_shifts_args: bool) -> None:
+        """Add a helper's findings to this wrapper's. `call_shifts_args` means that its call moves the positions."""
         self.keys |= helper_code.keys
         if helper_code._flow.in_order:  # The helper calls `inner`.
-            # The positions move if the helper adds arguments of its own, or takes a part of `args` for its parameters.
-            shifts = helper_code.leading or helper_code.passed or (is_spread and len(arguments) != positional_count)
+            # The positions also move if the helper adds arguments of its own.
+            shifts = helper_code.leading or helper_code.passed or call_shifts_args
             self._flow.in_order.append(helper_code.keeps_order and not shifts)
         self._flow.needs |= helper_code._flow.needs
         self._flow.makes_key |= helper_code._flow.makes_key
-        return helper_code._result
 
     def _record_additions(self, previous: Step, following: Sequence[Step]) -> None:
         """Record the positional arguments that the wrapper adds around one use of `args`.
@@ -284,6 +294,19 @@ def _count_leading_arguments(steps: Sequence[Step]) -> int:
         elif depth == 1:
             count = _get_sequence_length(step) or count  # f(*(db,) + args)
     return 0
+
+
+def _find_receiving_parameters(bound: Mapping[str, Value], arguments: Sequence[Value]) -> tuple[str, str] | None:
+    """Return the names of the two parameters of a helper that get `args` and `kwargs` as ordinary arguments.
+
+    `bound` has the `arguments` by the names of their parameters. Return None unless exactly two arguments hold
+    variables, and they hold different ones.
+    """
+    name_by_variable = {value.holds: name for name, value in bound.items() if value.holds}
+    holder_count = sum(bool(value.holds) for value in arguments)
+    if len(name_by_variable) == 2 and holder_count == 2:
+        return name_by_variable[ARGS], name_by_variable[KWARGS]
+    return None
 
 
 def _iter_steps(
