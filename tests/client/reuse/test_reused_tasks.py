@@ -107,9 +107,9 @@ def test_a_result_that_is_deleted_just_after_the_lookup_is_computed_again(broker
     broker.run_tasks("reused", [price])
     fetch_results = reuse_calls._fetch_results
 
-    def delete_and_fetch(queue, offsets, *args):
+    def delete_and_fetch(queue, offsets, *args, **kwargs):
         yield from forget_jobs(queue, [(0, 1)])
-        return (yield from fetch_results(queue, offsets, *args))
+        return (yield from fetch_results(queue, offsets, *args, **kwargs))
 
     monkeypatch.setattr(reuse_calls, "_fetch_results", delete_and_fetch)
     with penstock.Executor(client) as executor:
@@ -123,10 +123,10 @@ def test_a_joined_job_may_finish_between_the_lookup_and_its_future(broker, clien
     price.submit(client, 1)
     adopt = FutureReader.adopt
 
-    def finish_and_adopt(*args):
+    def finish_and_adopt(*args, **kwargs):
         broker.run_tasks("reused", [price])
         later.result(60)  # The reader has now passed the outcome of the joined job.
-        return adopt(*args)
+        return adopt(*args, **kwargs)
 
     with penstock.Executor(client) as executor:
         executor.submit(price.options(delay="1d"), 3)  # This keeps the reader and its stream alive.
