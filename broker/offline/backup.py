@@ -1,9 +1,14 @@
-"""Makes a consistent copy of a node's data, even while the broker is running, and verifies the copy's checksums."""
+"""Makes a consistent copy of a node's data, even while the broker is running, and verifies the copy's checksums.
+
+A *study* is a directory in which an `Executor` keeps the results of a script, with the data of its private broker.
+*Large values* are arguments or results that are too large for a message. A study keeps them in files beside that data.
+"""
 
 import errno
 import os
 import shutil
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
 
@@ -56,32 +61,10 @@ def back_up(data: Path, target: Path, with_files: bool = False, key: Path | None
     if target.exists():
         raise StartError(f"{target} exists already", "name a new directory")
 
-    # Build the backup under a temporary name, and rename it once it is complete.
-    partial_directory = target.with_name(f"{target.name}.part")
     try:
-        shutil.rmtree(partial_directory, ignore_errors=True)  # A backup that was killed may have left this behind.
-        make_folder(partial_directory)
-        try:
-            files = ValueFiles.of(data) if with_files else None
-            # Copy the large values both before and after the data, because a running study may add or delete files.
-            if files is not None:
-                files.copy_to(partial_directory)
-            report = _copy_and_check(data, partial_directory)
-            if files is not None:
-                files.copy_to(partial_directory)
-
-            # Copy the small files that belong to the node, as {name in the backup: source path}.
-            extra_files = {BACKUP_ADDRESS: data / ADDRESS_FILE, CLUSTER_FILE: data / CLUSTER_FILE}
-            copies = {name: path for name, path in extra_files.items() if path.exists()}
-            for name, path in (copies | ({} if key is None else {key.name: key})).items():
-                with writing_durably(partial_directory / name) as file:
-                    file.write(path.read_bytes())
-            sync_folder(partial_directory)
-            partial_directory.replace(target)
-        except BaseException:
-            shutil.rmtree(partial_directory, ignore_errors=True)
-            raise
-        sync_folder(target.parent)
+        with _stage_directory(target) as partial_directory:
+            report = _copy_data_and_values(data, partial_directory, with_files)
+            _copy_node_files(data, partial_directory, key)
     except Unreadable as error:
         raise StartError(
             f"{data} cannot be copied to {target}: {error}",
@@ -92,6 +75,47 @@ def back_up(data: Path, target: Path, with_files: bool = False, key: Path | None
 
     size = sum(path.stat().st_size for path in (target / "data.mdb", *target.glob(f"{DIRECTORY}/*")))
     return Backup(report.entries, report.rows, size, report.damaged)
+
+
+@contextmanager
+def _stage_directory(target: Path) -> Iterator[Path]:
+    """Provide an empty directory to fill. Durably rename it to `target` on success, and delete it on failure."""
+    partial_directory = target.with_name(f"{target.name}.part")
+    shutil.rmtree(partial_directory, ignore_errors=True)  # A backup that was killed may have left this behind.
+    make_folder(partial_directory)
+    try:
+        yield partial_directory
+        sync_folder(partial_directory)
+        partial_directory.replace(target)
+    except BaseException:
+        shutil.rmtree(partial_directory, ignore_errors=True)
+        raise
+    sync_folder(target.parent)
+
+
+def _copy_data_and_values(data: Path, target: Path, with_files: bool) -> Report:
+    """Copy the data and, if `with_files` is true, any files of large values. Return the result of checking the copy."""
+    value_files = ValueFiles.of(data) if with_files else None
+    if value_files is None:
+        return _copy_and_check(data, target)
+
+    # Copy the large values both before and after the data, because a running study may add or delete files.
+    value_files.copy_to(target)
+    report = _copy_and_check(data, target)
+    value_files.copy_to(target)
+    return report
+
+
+def _copy_node_files(data: Path, target: Path, key: Path | None) -> None:
+    """Copy the node's address file and cluster file, if it has them, and the file `key`, if it is given."""
+    optional_sources = {BACKUP_ADDRESS: data / ADDRESS_FILE, CLUSTER_FILE: data / CLUSTER_FILE}
+    sources_by_name = {name: source for name, source in optional_sources.items() if source.exists()}
+    if key is not None:
+        sources_by_name[key.name] = key
+
+    for name, source in sources_by_name.items():
+        with writing_durably(target / name) as file:
+            file.write(source.read_bytes())
 
 
 def _copy_and_check(data: Path, target: Path) -> Report:

@@ -113,11 +113,19 @@ class PendingMessages:
         """Store and index a range of messages, split into parts that each have one job kind and fit into one chunk."""
         first = item.first
         end = item.end
-        # Split the range at every multiple of 1024 offsets, because `PendingChunks` stores each such block separately.
         while first < end:
-            stop = min(end, ((first >> CHUNK_BITS) + 1) << CHUNK_BITS)
+            # A chunk is a block of 1024 offsets, which `PendingChunks` stores separately. The shifts divide and
+            # multiply by that size.
+            chunk_number = first >> CHUNK_BITS
+            chunk_end = (chunk_number + 1) << CHUNK_BITS
+            stop = min(end, chunk_end)
+
             if len(self.kinds.names) > 1:  # End the part where the job kind changes.
-                _, stop = next(self.kinds.within(first, stop, (self.kinds.number_at(first),)))
+                kind_number = self.kinds.number_at(first)
+                # `within` yields (start, stop) for each run of messages of that kind. Its first run starts at `first`.
+                runs_of_kind = self.kinds.within(first, stop, (kind_number,))
+                _, stop = next(runs_of_kind)
+
             part = item._replace(first=first, end=stop)
             self.chunks.add(part)
             self._index(part)

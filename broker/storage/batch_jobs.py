@@ -55,16 +55,26 @@ def has_ended(job: str) -> bool:
 def _states_of(id: str) -> list[str]:
     """Return the states of the Slurm jobs in which a process with this SLURM_JOB_ID may run.
 
-    The last element of an array has the id of the array, so squeue also lists the other elements, which do not count.
-    All components of a heterogeneous job count. If the job itself is not listed, every line counts.
+    Each line of squeue has a job's id, its displayed id and its state. For the id 7, it may print:
+
+        7 7 RUNNING      An ordinary job.
+        7 7_2 RUNNING    The last element of an array, which has the id of the array.
+        8 7_1 RUNNING    Another element of that array. It does not count, because it has its own SLURM_JOB_ID.
+        8 7+1 RUNNING    A component of the heterogeneous job 7, which is one job in several parts. All of them count.
     """
     output = _run_for_output("squeue", "-h", "-t", "all", "-j", id, "-o", "%A %i %T")
-    # A line is "job id, displayed id, state". Match the job itself, and components whose displayed id is "ID+N".
-    states = re.findall(rf"(?m)^(?:{id} \S+|\d+ {id}\+\d+) (\w+)$", output)
-    # Slurm forgets a job some time after it has ended.
-    if not states and "Invalid job id" in output:
+    ids_of_job = rf"{id} \S+"
+    ids_of_component = rf"\d+ {id}\+\d+"
+    states = re.findall(rf"(?m)^(?:{ids_of_job}|{ids_of_component}) (\w+)$", output)
+    if states:
+        return states
+
+    if "Invalid job id" in output:  # Slurm forgets a job some time after it has ended.
         return ["COMPLETED"]
-    return states or [line.split()[-1] for line in output.splitlines() if line.strip()]
+
+    # The job itself is not listed, so be cautious and count every line. The job then passes for ended only if all
+    # listed jobs have ended. The last word of an error message is no state, so it does not confirm an end.
+    return [line.split()[-1] for line in output.splitlines() if line.strip()]
 
 
 def _run_for_output(*command: str) -> str:

@@ -25,6 +25,7 @@ if TYPE_CHECKING:
     from ...client import Consumer, Message
     from ...client.messages.in_order import Sent
     from ...client.messages.replay import Start
+    from ..common.arriving_lines import ArrivingInput
 
 NO_MESSAGE = 6  # The exit code of a pull that received no message.
 BATCH_MAX = 1000  # The maximum number of messages to receive in one request.
@@ -104,25 +105,47 @@ def push(options: Options, /, name: str, body: str | None, file: Path | None, on
 def _send_stdin(send_all: Callable[..., Sent], once: str | None, size_max: int, as_json: bool) -> Sent:
     """Publish the lines of stdin with `send_all`, and return its receipt.
 
-    Without `once`, lines are sent as they arrive. After a signal, say which line was stored last, and exit.
+    After a signal, say which line was stored last, and exit with the code for that signal.
     """
-    from ..common.arriving_lines import READ_BYTES, ArrivingInput, send_arriving  # Imported late to keep startup fast.
+    from ..common.arriving_lines import READ_BYTES, ArrivingInput  # Imported late to keep startup fast.
 
     source = ArrivingInput(sys.stdin.buffer)
     # A signal stops the input, which makes the reading raise Interrupted.
     source.signals = stop_by_signal(source.stop)
     stdin = io.BufferedReader(source, READ_BYTES)
     try:
-        # After an error, the hint shows a pipeline that sends the remaining lines. UTF-16 input needs iconv in it.
-        iconv_prefix = "iconv -f UTF-16 -t UTF-8 | " if is_utf16(stdin) else ""
-        raw_lines = byte_lines(stdin, size_max=size_max)
-        with output.show_count(raw_lines, "lines") as lines, report_stored_lines(once, before_tail=iconv_prefix):
-            return send_arriving(source, lines, send_all) if once is None else send_all(lines)
+        return _send_lines(stdin, source, send_all, once, size_max)
     except Interrupted as error:
-        stored_text = f"lines 1 to {error.stored} are stored; {error.hint}" if once else error.hint
-        output.warn(f"{error.message}, and {stored_text if error.stored else 'no line is stored'}", as_json)
-        # Exit with the code for the received signal, which defaults to SIGINT.
-        raise click.exceptions.Exit(SIGNALLED + next(iter(source.signals), signal.SIGINT)) from None
+        output.warn(_describe_interruption(error, once), as_json)
+        signal_number = source.signals[0] if source.signals else signal.SIGINT
+        raise click.exceptions.Exit(SIGNALLED + signal_number) from None
+
+
+def _send_lines(
+    stdin: io.BufferedReader, source: ArrivingInput, send_all: Callable[..., Sent], once: str | None, size_max: int
+) -> Sent:
+    """Publish the lines of `stdin`, which reads from `source`, and show their count. Return the receipt of `send_all`.
+
+    Without `once` (the id of --once), lines are sent as they arrive. Otherwise they are collected into batches.
+    """
+    from ..common.arriving_lines import send_arriving  # Imported late to keep startup fast.
+
+    # After an error, the hint shows a pipeline that sends the remaining lines. UTF-16 input needs iconv in it.
+    iconv_prefix = "iconv -f UTF-16 -t UTF-8 | " if is_utf16(stdin) else ""
+    raw_lines = byte_lines(stdin, size_max=size_max)
+    with output.show_count(raw_lines, "lines") as lines, report_stored_lines(once, before_tail=iconv_prefix):
+        if once is None:
+            return send_arriving(source, lines, send_all)
+        return send_all(lines)
+
+
+def _describe_interruption(error: Interrupted, once: str | None) -> str:
+    """Return a warning that says which lines were stored before a signal, and how to continue."""
+    if not error.stored:
+        return f"{error.message}, and no line is stored"
+    if once:  # With --once, the hint only says to repeat the command.
+        return f"{error.message}, and lines 1 to {error.stored} are stored; {error.hint}"
+    return f"{error.message}, and {error.hint}"  # `report_stored_lines` has put the stored lines into the hint.
 
 
 @click.command(cls=Command)

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from ...compute.pool.config import PoolPlan
 
 NAME: Final = "penstock-up"  # The name of the pool's user, role and token.
-ROLE: Final = re.compile(f"{NAME}(-[0-9a-f]{{8}})?")  # In a cluster, each node has its own role.
+ROLE: Final = re.compile(f"{NAME}(-[0-9a-f]{{8}})?")  # Matches each role that `_choose_names` can return.
 CONNECT_TIMEOUT_S: Final = 2.0
 IMPORT_S: Final = 300.0
 
@@ -34,25 +34,39 @@ IMPORT_S: Final = 300.0
 def make_node_pool_token(data: Path, key_file: Path, plan: PoolPlan, number: int = 0) -> str:
     """Create the queues and the user of a node's pool, and replace its token. Return "" if the broker is not ready.
 
-    `number` tells the pools of one node apart.
+    `data` is the node's data directory, and `key_file` has its keys. `number` tells the pools of one node apart.
     """
-    from ...common.sockets.curve import raw, read_keys
+    from ...common.sockets.curve import read_keys
 
     own_token = node_token(data, key_file)
     if own_token is None:
         return ""
     with suppress(Timeout, NoQuorum), connect_with(own_token, CONNECT_TIMEOUT_S) as client:
         public_key = read_keys(key_file).public
-        # Include part of the node's public key in the token's name, so that each node has its own token.
-        name = f"{NAME} {public_key[:16]}"
-        # A single node uses the plain name. In a cluster, each node has its own role.
         is_only_node = [*own_token.address.nodes.values()] == [public_key]
-        role = NAME if is_only_node else f"{NAME}-{raw(public_key).hex()[:8]}"
-        if number:
-            name += f" {number}"
-            role = f"{NAME}-{sha256(name.encode()).hexdigest()[:8]}"
-        return make_pool_token(client, plan, role, name)
+        role, token_name = _choose_names(public_key, number, is_only_node)
+        return make_pool_token(client, plan, role, token_name)
     return ""
+
+
+def _choose_names(public_key: str, pool_number: int, is_only_node: bool) -> tuple[str, str]:
+    """Return the names of a pool's role and token. `public_key` is the key of the pool's node.
+
+    All pools share one user. Each needs names of its own, or it would replace the rights and the token of another pool.
+    """
+    from ...common.sockets.curve import raw
+
+    token_name = f"{NAME} {public_key[:16]}"
+    if pool_number != 0:
+        # A further pool of the node adds its number. `ROLE` allows only eight hex digits to identify both the node and
+        # the pool, so the role has a hash of the token's name.
+        token_name += f" {pool_number}"
+        role = f"{NAME}-{sha256(token_name.encode()).hexdigest()[:8]}"
+    elif is_only_node:
+        role = NAME
+    else:  # In a cluster, the start of the node's key tells the roles apart.
+        role = f"{NAME}-{raw(public_key).hex()[:8]}"
+    return role, token_name
 
 
 def make_token_in_child(

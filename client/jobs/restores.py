@@ -9,7 +9,7 @@ An *incarnation* is a string that tells a queue from an earlier queue with the s
 
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 from weakref import WeakKeyDictionary
 
 from ...common.errors import NotFound, PermissionDenied
@@ -107,27 +107,53 @@ def make_error(queue: str, offset: int) -> NotFound:
     )
 
 
-def check_handles(handles: Iterable[Any]) -> Steps[None]:
-    """Raise NotFound if a restore has lost one of these jobs, and otherwise mark their handles as checked."""
-    # Group the handles that have not been checked in the current term, by client, last check and queue.
-    groups: dict[tuple[Any, int, str, str | None], list[Any]] = {}
-    for job in handles:
-        if job._terms != (terms := job._connection.session.terms).count:
-            groups.setdefault((terms, job._terms, job.queue, job._ref.incarnation), []).append(job)
+class _HandleGroup(NamedTuple):
+    """What handles must have in common to be checked together: their client, their last check and their queue."""
 
-    for (terms, checked_count, queue, incarnation), jobs in groups.items():
-        count = terms.count
-        term = terms.find_next(checked_count)  # The earliest term that has started since the last check.
+    terms: Terms  # Each client has its own.
+    checked_count: int  # `terms.count` at the last check.
+    queue: str
+    incarnation: str | None
+
+
+def check_handles(handles: Iterable[Any]) -> Steps[None]:
+    """Raise NotFound if a restore has lost one of these jobs, and otherwise mark their handles as checked.
+
+    A handle is a `Job`, of which these attributes are updated:
+
+    - `_terms` is the value of `Terms.count` when the handle was last checked.
+    - `_index` is the earliest log index at which the job was stored, or 0 if that is unknown.
+    - `cursor` is the log position from which the job's outcome is searched for, or 0 if that is unknown.
+    """
+    for group, jobs in _group_unchecked(handles).items():
+        current_count = group.terms.count
+        term = group.terms.find_next(group.checked_count)  # The earliest term that has started since the last check.
+
         # Skip the handles that were created from an id and have not found a job yet. They have no job to lose.
         bound_jobs = (job for job in jobs if job._ref.incarnation is not None and not _was_unknown(job))
         indexes = {job.offset: job._index for job in bound_jobs}
-        for offset in (yield from find_lost_in(terms, QueueRef(queue, incarnation), term, indexes)):
-            raise make_error(queue, offset)  # Only the first lost job is reported.
+        lost_offsets = yield from find_lost_in(group.terms, QueueRef(group.queue, group.incarnation), term, indexes)
+        if lost_offsets:
+            raise make_error(group.queue, lost_offsets[0])
 
         for job in jobs:
-            job._terms = count
-            if job.cursor >= term.start:  # The job was imported into another log.
+            job._terms = current_count
+            # The cursor is older than the term, so within one log it would lie before the term's start. If it does
+            # not, and yet the job is not lost, an import has put the job into a new log, with other positions.
+            if job.cursor >= term.start:
                 job.cursor = job._index = 0
+
+
+def _group_unchecked(handles: Iterable[Any]) -> dict[_HandleGroup, list[Any]]:
+    """Group the handles that have not been checked in the current term."""
+    groups: dict[_HandleGroup, list[Any]] = {}
+    for job in handles:
+        terms = job._connection.session.terms
+        checked_count = job._terms
+        if checked_count != terms.count:
+            group = _HandleGroup(terms, checked_count, job.queue, job._ref.incarnation)
+            groups.setdefault(group, []).append(job)
+    return groups
 
 
 def _was_unknown(job: Any) -> bool:

@@ -39,6 +39,8 @@ KEY_FILE = "run-key:"  # Between the processes of `Executor.cluster`, this prefi
 LOG_IN_HINT = "log in again: penstock login"
 RENEW_BEFORE_MS = 6 * 3_600_000  # renew a login this long before it expires, which is half of its lifetime
 RENEW_AGAIN_MS = 60_000
+# An address's `members_index` is the version of its list of nodes. This one is older than any list of the broker.
+OUTDATED_MEMBERS_INDEX = -1
 REFUSED_PASSWORD_HINT = (
     "check both; if passwords are switched off, or you have none, ask an admin for a token, and log in with that: "
     "penstock login -"
@@ -145,7 +147,15 @@ def resolve(
     """Return the endpoints to connect to, and the credentials, or None if the broker needs none.
 
     This function takes the arguments of `connect`. `endpoint` gives either plain endpoints or an address, which lists a
-    broker's nodes with their public keys. Raises InvalidArgument, and the errors of `log_in`.
+    broker's nodes with their public keys. It defaults to PENSTOCK_ENDPOINT, then to the nodes that the credentials
+    list, and then to DEFAULT_ENDPOINT. The credentials come from the first of these sources that applies:
+
+    1. The key file of `Executor.cluster`, if the endpoint names one.
+    2. A new login with `user` and `password`.
+    3. `token`, or the stored login of `user`.
+    4. PENSTOCK_TOKEN, then PENSTOCK_TOKEN_FILE, then a stored login.
+
+    Raises InvalidArgument, and the errors of `log_in`.
     """
     if (key_file := _find_key_file(endpoint)) is not None:
         return _read_key_file(key_file)
@@ -155,15 +165,23 @@ def resolve(
     if endpoint is None and (text := os.environ.get("PENSTOCK_ENDPOINT", "").strip()):
         endpoints, address = _parse_endpoints(text, "PENSTOCK_ENDPOINT")
 
-    if password is not None:
-        # Log in with the password, which creates a key for this client.
-        if token is not None or not user:
-            raise InvalidArgument("a password needs a user, and a token needs neither", NO_KEY_HINT)
-        login = log_in(address or _find_address(endpoints), user, password, retry_for_ms)
-        return [*login.address.nodes], replace(Credentials.of(login, "this login", LOG_IN_HINT), is_own=True)
+    if password is None:
+        return _resolve_with_existing_key(endpoints, address, user, token)
 
-    # Otherwise use a token or a stored login. The realm identifies the broker that a key belongs to.
+    if token is not None or not user:
+        raise InvalidArgument("a password needs a user, and a token needs neither", NO_KEY_HINT)
+    login = log_in(address or _find_address(endpoints), user, password, retry_for_ms)
+    credentials = Credentials.of(login, "this login", LOG_IN_HINT)
+    # The new key is for this client alone. `is_own` makes the client revoke it when it closes.
+    return [*login.address.nodes], replace(credentials, is_own=True)
+
+
+def _resolve_with_existing_key(
+    endpoints: list[str], address: Address | None, user: str | None, token: str | None
+) -> tuple[list[str], Credentials | None]:
+    """Return the result of `resolve` for a caller without a password, who may have a token or a stored login."""
     credentials = _choose_credentials(user, token, endpoints, address)
+    # Only a broker with users has an address. The realm identifies the broker that a key belongs to.
     if address is not None and (credentials is None or credentials.token.address.realm != address.realm):
         raise InvalidArgument("this address needs a user", f"{NO_KEY_HINT}; or log in first: penstock login ADDRESS")
     if credentials is None:
@@ -173,16 +191,18 @@ def resolve(
 
     # Decide which of the broker's nodes to connect to.
     if endpoints:
-        address = _restrict_address(credentials, endpoints, is_token_explicit=token is not None)
-        if not address.nodes:  # the key is not meant for these endpoints
+        target_address = _restrict_address(credentials, endpoints, is_token_explicit=token is not None)
+        if not target_address.nodes:  # the key is not meant for these endpoints
             return endpoints, None
-    elif address is None:
-        address = _find_default_address(credentials)
+    elif address is not None:
+        target_address = address
+    else:
+        target_address = _find_default_address(credentials)
 
-    has_unlisted_nodes = not address.nodes.keys() <= credentials.token.address.nodes.keys()
-    if has_unlisted_nodes:
-        address = address._replace(members_index=-1)  # -1 marks the stored list of nodes as out of date
-    return [*address.nodes], credentials.at(address)
+    has_unlisted_nodes = not target_address.nodes.keys() <= credentials.token.address.nodes.keys()
+    if has_unlisted_nodes:  # The token's list may be out of date, so let `remember` replace it with the broker's.
+        target_address = target_address._replace(members_index=OUTDATED_MEMBERS_INDEX)
+    return [*target_address.nodes], credentials.at(target_address)
 
 
 def _choose_credentials(
@@ -432,9 +452,9 @@ def remember(connection: BaseConnection) -> None:
 
     known_nodes = session.known_nodes
     token_address = credentials.token.address
-    # Save the nodes if their list is newer than the token's. An index of -1 means that the client has connected
-    # through an endpoint that the token does not list. That may be a one-time tunnel, which must not be saved, so
-    # the broker has to list the endpoint.
+    # Save the nodes if their list is newer than the token's. A negative index is OUTDATED_MEMBERS_INDEX: the client has
+    # connected through an endpoint that the token does not list. That may be a one-time tunnel, which must not be
+    # saved, so the broker has to list the endpoint.
     if known_nodes.members_index > token_address.members_index and (
         token_address.members_index >= 0 or session.endpoint in known_nodes.listed
     ):

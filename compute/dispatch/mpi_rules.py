@@ -23,19 +23,22 @@ class MpiRules:
         self._recent_rank_sets: dict[int, list[tuple[int, ...]]] = {}
 
     def choose_ranks(self, free_ranks: Sequence[int], shape: Shape) -> tuple[int, ...]:
-        """Choose ranks among the free ones, preferring ranks that have worked together before.
+        """Choose `shape.ranks` of the free ranks for an MPI call, preferring a set that was chosen recently.
 
-        If the ranks differ in their hosts or GPUs, only a set that was used before has MPI processes that are still
-        running.
+        The pool keeps the MPI processes of a finished call, and reuses them for a call whose ranks have the same hosts,
+        cores and GPUs. So choosing the same ranks again can save starting new processes.
         """
         recent_sets = self._recent_rank_sets.setdefault(shape.ranks, [])
-        # Among the recent sets whose ranks are all free, take the set with the lowest ranks.
-        ranks = min(filter({*free_ranks}.issuperset, recent_sets), default=None)
-        if ranks is None:
-            ranks = tuple(free_ranks[: shape.ranks])
-            # Remember the new set, and keep only as many older sets as fit into the pool side by side.
-            recent_sets[:] = [ranks, *recent_sets[: self._ranks.count // shape.ranks]]
-        return ranks
+        free_set = set(free_ranks)
+        reusable_sets = [ranks for ranks in recent_sets if free_set.issuperset(ranks)]
+        if reusable_sets:
+            return min(reusable_sets)  # The set with the lowest ranks.
+
+        new_set = tuple(free_ranks[: shape.ranks])
+        # Remember the new set, and keep only as many older sets as fit into the pool side by side.
+        older_sets_max = self._ranks.count // shape.ranks
+        recent_sets[:] = [new_set, *recent_sets[:older_sets_max]]
+        return new_set
 
     def must_yield(self, jobs: Waiting) -> bool:
         """Return whether these jobs form a batch that must let older jobs go first."""
