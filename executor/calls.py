@@ -360,8 +360,9 @@ class CallMaker:
     def _store_state_part(self, data: Any) -> str:
         """Store a part of the state, and return its hash.
 
-        A private pool reads the parts from the directory `secrets`. Otherwise they are stored values, which each job
-        has to list. So record which other parts this one names by their hashes.
+        A part is the pickle of some of the program's values, and may refer to earlier parts by their hashes. A private
+        pool reads all parts from the directory `secrets`. Otherwise the broker keeps a part only while a job lists it,
+        so `_state_values` gets the hashes that a job needs for this part: its own, and those that it refers to.
         """
         digest = self._connection.run(self.program.store_state(data))
         if not self._wishes.secrets:
