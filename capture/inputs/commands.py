@@ -135,15 +135,24 @@ class _CommandSearch:
             self.variables.add(JOB_SIZE)
 
     def scan_programs(self, environment: Mapping[Any, Any]) -> None:
-        """Scan the user's compiled programs among the paths, and add the files and shared libraries that they need."""
+        """Scan the user's compiled programs among the paths, and add the files and shared libraries that they need.
+
+        Only the user's own libraries count, which `is_data` tells from those of the system and of installed packages.
+        `environment` is that of the command.
+        """
         search_path = _library_directories(environment, [*self._argv, *self._scripts], self._directories)
         seen = {*self.paths}
         for path in self.paths:  # The list grows, since libraries need further libraries.
             program = _scan_program(path)
+            # Any string in the program that names an existing file may be an input.
             referenced = [*filter(os.path.isfile, _candidate_paths(program.strings, self._directories))]
+
             for library in program.libraries:
+                # Take every copy that the loader might choose, in LD_LIBRARY_PATH or in the program's own search path.
                 copies = (find_library_file(library, directory) for directory in [*search_path, *program.directories])
                 if user_copies := [copy for copy in copies if copy and is_data(copy, os.getcwd())]:
+                    # Another copy could take effect later. So the library's place in LD_LIBRARY_PATH counts as a
+                    # variable, and its possible paths in the program's own search path are recorded too.
                     self.variables.add(IN_LIBRARY_PATH + library)
                     self.tested_paths += [os.path.join(directory, library) for directory in program.directories]
                     referenced += user_copies

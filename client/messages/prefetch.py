@@ -325,15 +325,18 @@ class Prefetcher:
         # Send acks first: they may unblock deliveries, and the broker handles both requests together.
         self._ack_sender.send_gathered()
         credit = min(credit, self._connection.session.max_batch)
-        if self.open and self.tracker is not None:
-            # If this machine dies, the pull must end before the leases do, or their messages would fail here twice.
+
+        # If this machine dies, the broker still holds its pull. That pull must end before this consumer's leases do.
+        # Otherwise it would receive their expired messages again, and each of them would fail a second time.
+        # A lease that is renewed after each third of its duration has about two thirds left at worst.
+        if self.open and self.tracker is not None:  # An owner with its own rules, such as a pool, has no tracker.
             wait_ms = min(wait_ms, max(2 * self._lease_ms // 3, PAUSE_MS))
 
         self._requested += credit
         sent_ms = self._connection.now_ms()
         args = {**self._sources(), "lease_ms": self._lease_ms, "messages": credit, "wait_ms": wait_ms}
         pull = Pull("pull", args, wait_ms=wait_ms, then=lambda request: self._on_pulled(request, credit, sent_ms))
-        pull.lease = None
+        pull.lease = None  # The broker names the lease in advance only if the messages are large.
         pull.on_lease = self._expect_large
         self._pulls.add(pull)
         self._connection.ask(pull)

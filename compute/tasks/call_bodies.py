@@ -56,34 +56,45 @@ class CallPreparer:
         self._typed = conversions.typed
 
     def prepare(self, passed: Arguments) -> PreparedCall:
-        """Return the job for the arguments that a Python caller has passed."""
-        if not (self._typed or self._conversions.rebuilt) and SCALARS.issuperset(map(type, passed.values())):
+        """Return the job for the arguments that a Python caller has passed.
+
+        There are three outcomes. The arguments are sent as they are. Or they are converted, and the job gets the header
+        TYPED. Or they lose only the classes that the pool can restore from the header CLASSES.
+        """
+        # Two fast paths come first: scalars that the pool does not rebuild, and simple dataclasses.
+        pool_may_rebuild = self._typed or self._conversions.rebuilt
+        if not pool_may_rebuild and SCALARS.issuperset(map(type, passed.values())):
             return PreparedCall(passed, passed)
 
         if (body := self._convert_simple_records(passed)) is not None:
             return PreparedCall(passed, body, is_converted=True)
 
-        arguments = self._conversions.simplify(passed)
-        if arguments is passed and not (self._conversions.rebuilt or self._conversions.restored):
-            self._refuse_records(arguments)
-            return PreparedCall(arguments, arguments)
+        # Give the values the built-in classes that their annotations ask for. If that changes nothing, and the pool has
+        # nothing to rebuild or restore, send them as they are.
+        simplified = self._conversions.simplify(passed)
+        if simplified is passed and not (self._conversions.rebuilt or self._conversions.restored):
+            self._refuse_records(simplified)
+            return PreparedCall(simplified, simplified)
 
-        # Turn plain input, such as a dictionary for a dataclass, into the annotated types.
-        received = self._conversions.rebuild(arguments, FROM_CALLER) if self._typed else arguments
-        if any(self._needs_conversion(name, value, arguments[name]) for name, value in passed.items()):
+        # `received` is what the function will get. With `typed=True`, plain input such as a dictionary for a dataclass
+        # becomes the annotated type.
+        received = self._conversions.rebuild(simplified, FROM_CALLER) if self._typed else simplified
+        needs_conversion = any(self._needs_conversion(name, value, simplified[name]) for name, value in passed.items())
+        if needs_conversion:
             try:
                 return self._convert(received, ())
             except InvalidArgument:
                 # The pool would change a value, for example a string that was passed for a `Decimal`. That is accepted
                 # only if the arguments cannot be sent as they are, and if the pool's value is equal.
-                if not can_travel(arguments):
+                if not can_travel(simplified):
                     return self._convert(received, BUILT_INS)
 
-        self._refuse_records(arguments)
-        body = dict(arguments)
+        # Send the arguments without the header TYPED, and collect the classes that the pool has to restore.
+        self._refuse_records(simplified)
+        body = dict(simplified)
         classes: dict[str, frozenset[str]] = {}
         if self._conversions.restored or self._typed:
-            for name, value in arguments.items():
+            for name, value in simplified.items():
                 body[name] = self._drop_classes(name, value, classes)
         return PreparedCall(received, body, False, classes)
 

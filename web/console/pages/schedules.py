@@ -155,19 +155,22 @@ async def change(view: View, form: FormData, name: str) -> Done:
         raise InvalidArgument("a schedule has either a cron line or an interval", "fill in one of them")
 
     # Start with the options of the schedule's jobs, and override them with the form. An empty field unsets an option.
-    options: dict[str, Any] = to_client_options(options_of(info.headers, info.properties)) | {
-        name: value or None for name, value in fields.items()
-    }
+    stored_options = to_client_options(options_of(info.headers, info.properties))
+    options: dict[str, Any] = stored_options | {field: value or None for field, value in fields.items()}
     options |= {"tz": fields["tz"] or "UTC", "missed": fields["missed"] or "once", "overlap": "overlap" in form}
+
     # Use the form's arguments only if the user has edited them. Otherwise keep the stored body.
-    if "arguments" in form and str(form["arguments"]).replace("\r\n", "\n").strip() != _format_editable(info):
+    # A job's header FROM says whether its arguments come from Python, or are text that the worker has to convert.
+    # `mark_origin` marks edited arguments as text, and lets the others keep their origin.
+    is_edited = "arguments" in form and str(form["arguments"]).replace("\r\n", "\n").strip() != _format_editable(info)
+    if is_edited:
         options["args"] = read_arguments(form)
-        options = mark_origin(fields["queue"], options["args"], True, options)
-    elif fields["task"] or FROM in info.headers:  # A job's arguments are passed on as a value.
+        options = mark_origin(fields["queue"], options["args"], is_edited, options)
+    elif fields["task"] or FROM in info.headers:  # The body holds a job's arguments, so pass them on as a value.
         with keep_unknown_classes():
             options["args"] = values.unpack_marked(info.body or b"")
-        options = mark_origin(fields["queue"], options["args"], False, options)
-    else:
+        options = mark_origin(fields["queue"], options["args"], is_edited, options)
+    else:  # Any other body is passed on as bytes.
         options["body"] = info.body or b""
 
     await view.client.schedules.add(name, **options, replace=True)
