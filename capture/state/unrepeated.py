@@ -1,8 +1,9 @@
 """Refuses a call if the script has configured one of its libraries in a way that workers do not repeat.
 
 `check_configuration` is the entry point. It never affects a fingerprint. A *setter* is a function whose name matches
-SETTER. Only a setter leads to a refusal. Any other call that may configure a library gets a warning, because it looks
-like a harmless call. A *key* is the name of a module, followed by the attributes that lead to a function.
+SETTER, unless `_is_probably_action` excepts it. Only a setter leads to a refusal. Any other call that may configure a
+library gets a warning, because it looks like a harmless call. A *key* is the name of a module, followed by the
+attributes that lead to a function.
 """
 
 import ast
@@ -22,7 +23,7 @@ from ..code.keys import CALLED, Key, value_at
 from ..code.script import split_dotted_name
 from ..code.statements import arguments_of, key_of, setter_calls
 from ..objects.contents import Contents, is_own_module
-from .libraries import find_library_setters, is_covered
+from .libraries import _MAY_COMPUTE, find_library_setters, is_covered
 from .reach import Reach
 from .settings import NOT_REPEATED, SETTINGS
 
@@ -61,7 +62,7 @@ class _Statement(NamedTuple):
 
     @property
     def is_setter(self) -> bool:
-        return bool(SETTER.fullmatch(self.key[-1]))
+        return bool(SETTER.fullmatch(self.key[-1])) and not _is_probably_action(self.key)
 
     @property
     def description(self) -> str:
@@ -162,11 +163,25 @@ def _may_configure(key: Key) -> bool:
     return key[0].partition(".")[0] not in _IGNORED_PACKAGES and origin not in NOT_REPEATED and not is_arithmetic
 
 
+def _is_probably_action(key: Key) -> bool:
+    """Return whether a function only has the name of a setter, as `matplotlib.pyplot.connect` does.
+
+    An ambiguous name alone is not enough. Methods such as `mimetypes.types_map.update` change results, and so may the
+    functions of a library whose ways of configuration are unknown, such as `pydispatch.dispatcher.connect`.
+    """
+    is_function_of_module = issubclass(type(value_at(key[:-1])), ModuleType)
+    return bool(_MAY_COMPUTE.fullmatch(key[-1])) and is_function_of_module and _has_settings(key)
+
+
+def _has_settings(key: Key) -> bool:
+    """Return whether workers get the configuration of this function's library as a part of SETTINGS."""
+    return any(setting.module == _package_of(key[0]) for setting in SETTINGS.values())
+
+
 def _looks_like_configuration(key: Key, call: ast.Call) -> bool:
     """Return whether the call of a function that is no setter deserves a warning."""
-    has_settings = any(setting.module == _package_of(key[0]) for setting in SETTINGS.values())
     is_method = not issubclass(type(value_at(("__main__", split_dotted_name(call.func)[0]))), _IMPORTED)
-    if has_settings or is_method or _OUTPUT.match(key[-1]):
+    if _has_settings(key) or is_method or _OUTPUT.match(key[-1]):
         return False
 
     # A function that gets an object of the script probably works on that object.

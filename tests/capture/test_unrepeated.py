@@ -90,6 +90,85 @@ def test_the_setters_that_workers_would_miss_are_refused(tmp_path):
     assert named == [[setter] for setter, group in programs.items() for _ in group]
 
 
+def test_a_branch_is_judged_by_the_locals_that_were_bound_once(tmp_path):
+    prelude = """
+        import argparse, collections, dataclasses, sys
+        def parse(*argv):
+            parser = argparse.ArgumentParser()
+            parser.add_argument("--sunday", action="store_true")
+            return parser.parse_args(argv)
+        def unrelated(sunday): pass
+        Row = collections.namedtuple("Row", "sunday")
+        Slots = dataclasses.make_dataclass("Slots", ["sunday"], slots=True)
+        def report(*arguments):
+            if sys._getframe(1).f_code.co_name != "main": print("the check has run the script's code")
+            return False
+        class Noisy:
+            __bool__ = __getattr__ = report
+            sunday = property(report)
+    """
+
+    def program(condition, before="pass", after="pass", call="main(False)"):
+        main = f"def main(us):\n {before}\n if {condition}:\n  calendar.setfirstweekday(6)\n {after}\n check(work)"
+        return [WORK, prelude, main, call]
+
+    accepted = [
+        program("args.sunday", before="args = parse()"),
+        program("us"),
+        program("not us", call="main(True)"),
+        program("us is None", call="main(Noisy())"),
+        program("us is not None and us", call="main(None)"),
+        program("us == 'yes' or us in ('y', 'on')", call="main('no')"),
+        program("us.sunday", call="main(Row(False))"),
+        program("us.sunday.sunday", call="main(Slots(parse()))"),
+    ]
+    refused = [
+        program("args.sunday", before="args = parse('--sunday')"),
+        program("args.sunday", before="args = parse('--sunday')", after="args.sunday = False"),
+        program("not us"),
+        program("not us", after="us = True"),
+        program("not us", after="from math import pi as us"),
+        program("not us", after="def flip():\n  nonlocal us\n  us = True\n flip()"),
+        program("us", call="main(Noisy())"),
+        program("us.sunday", call="main(Noisy())"),
+        program("us.sunday is None", call="main(Noisy())"),
+        program("us.other is None", call="main(Noisy())"),
+        program("us", after="if us: return", call="main(True)\nmain(False)"),
+        program("us", after="if us: return", call="for flag in True, False:\n main(flag)"),
+        program("us", after="if us: return", call="[main(flag) for flag in (True, False)]"),
+        program("us", after="if us: return main(False)", call="main(True)"),
+        [WORK, "def main():\n for us in 1, 0:\n  if us:\n   calendar.setfirstweekday(6)\n check(work)", "main()"],
+    ]
+    verdicts = [verdict.partition(",")[0] for verdict in check_all(tmp_path, accepted + refused)]
+    assert verdicts == ["accepted"] * len(accepted) + ["the submitted function uses calendar"] * len(refused)
+
+
+def test_a_setter_in_a_constructor_is_refused_once_it_has_run(tmp_path):
+    classes = """
+        class App:
+            def __init__(self): calendar.setfirstweekday(6)
+        class Heir(App): pass
+        class Other(App):
+            def __init__(self): pass
+            def prepare(self): calendar.setfirstweekday(6)
+    """
+    statements = ["App()", "app = Heir()", "Other()", "App"]
+    verdicts = check_all(tmp_path, [[WORK, classes, f"{statement}\ncheck(work)"] for statement in statements])
+    assert [REMEDY.partition("(calendar")[0] in verdict for verdict in verdicts[:2]] == [True, True]
+    assert verdicts[2:] == ["accepted", "accepted"]
+
+
+@pytest.mark.long
+def test_an_ambiguous_name_is_refused_if_it_may_change_results(tmp_path):
+    (tmp_path / "site-packages").mkdir()
+    (tmp_path / "site-packages" / "signals.py").write_text("def connect(handler): pass")
+    imports = "import sys; sys.path += ['site-packages']; import mimetypes, signals, matplotlib.font_manager as fonts"
+    statements = ["mimetypes.types_map.update(a='b')", "fonts.fontManager.ttflist.extend([])", "signals.connect(print)"]
+    ending = "prepare()\ncheck(lambda: (mimetypes, fonts, signals))"
+    verdicts = check_all(tmp_path, [[imports, f"def prepare(): {statement}", ending] for statement in statements])
+    assert [re.findall("configure..: (.*)`", verdict) for verdict in verdicts] == [[text] for text in statements]
+
+
 def test_the_remedy_has_all_setters_that_the_call_needs(tmp_path):
     script = "import csv, mimetypes\ndef f(): csv.register_dialect('x'); mimetypes.add_type('a/b', '.c')\nf()"
     (verdict,) = check_all(tmp_path, [[CONFIGURED, script, "check(lambda: (work, csv))"]])
@@ -125,6 +204,7 @@ def test_ordinary_preparations_are_accepted(tmp_path):
     statements = [
         "matplotlib.use('agg'); plt.style.use('ggplot'); plt.rcParams.update({'font.size': 8}); plt.set_cmap('gray')",
         "figure, axes = plt.subplots(); axes.set_title('a'); plt.gca().set_aspect(1); plt.setp(axes, xlabel='x')",
+        "plt.connect('key_press_event', print)",
         "pd.set_option('display.width', 50)",
         "np.random.seed(1); random.seed(1); np.set_printoptions(precision=2); np.seterr(all='warn')",
         "np.add(buffer, 1, out=buffer)",
