@@ -25,7 +25,7 @@ SETTING = "setting"
 VALUE = "value"
 CALL = "call"
 # A function with such a name is a setter only if its result is dropped, which bytecode does not readily show.
-_MAY_COMPUTE = re.compile(r"connect|add|remove|append|extend|update|set(diff|xor)1d|\w*seed\w*")
+MAY_COMPUTE = re.compile(r"connect|add|remove|append|extend|update|set(diff|xor)1d|\w*seed\w*")
 
 
 class Change(NamedTuple):
@@ -95,7 +95,7 @@ def find_library_setters(function: FunctionType) -> Iterator[Change]:
 
         # Skip the user's own modules, what the settings already cover, and names that may belong to a computation.
         key = (module.__name__, *attributes)
-        if not is_own_module(key[0]) and not is_covered(key) and not _MAY_COMPUTE.fullmatch(key[-1]):
+        if not is_own_module(key[0]) and not is_covered(key) and not MAY_COMPUTE.fullmatch(key[-1]):
             yield Change(CALL, f"the call of {global_name}.{'.'.join(attributes)} in {function.__name__}", key, MISSING)
 
 

@@ -23,7 +23,7 @@ from ..code.keys import CALLED, Key, value_at
 from ..code.script import split_dotted_name
 from ..code.statements import arguments_of, key_of, setter_calls
 from ..objects.contents import Contents, is_own_module
-from .libraries import _MAY_COMPUTE, find_library_setters, is_covered
+from .libraries import MAY_COMPUTE, find_library_setters, is_covered
 from .reach import Reach
 from .settings import NOT_REPEATED, SETTINGS
 
@@ -170,7 +170,7 @@ def _is_probably_action(key: Key) -> bool:
     functions of a library whose ways of configuration are unknown, such as `pydispatch.dispatcher.connect`.
     """
     is_function_of_module = issubclass(type(value_at(key[:-1])), ModuleType)
-    return bool(_MAY_COMPUTE.fullmatch(key[-1])) and is_function_of_module and _has_settings(key)
+    return bool(MAY_COMPUTE.fullmatch(key[-1])) and is_function_of_module and _has_settings(key)
 
 
 def _has_settings(key: Key) -> bool:
