@@ -4,20 +4,26 @@ A *key* is a tuple of a module's name and the attributes that lead to a value, o
 The program's description has a short digest for each key. A difference fails the call if the key also has a `Demand`,
 and neither other versions of libraries nor an earlier call can explain it. Any other difference is only *doubtful*,
 such as one in the print options of NumPy. Programs of 0.10.0 send no demands.
+
+A *place* is a directory that each process has for itself, such as its home. Values are equal if their paths are equal
+relative to the same places. Values that differ only in order, or in the places of their paths, are doubtful.
 """
 
 import os
 import re
 import sys
 from collections.abc import Mapping
+from contextlib import suppress
+from itertools import combinations
 from pathlib import PurePath
 from typing import Any, Final, NamedTuple
 
 from ...sources.frozen import root_of
 from ...sources.modules import attributes_of
 from ..code.keys import Key, has_identity, value_at
-from ..objects.contents import Contents, homes_in, is_own_module
-from .pool_values import find_placeholders, list_pool_names
+from ..objects.contents import WATCHED_MAX, Contents, homes_in, is_own_module
+from ..objects.digests import combine_digests
+from .pool_values import find_placeholders, is_pool_value, may_differ_by_chance
 from .receiving import is_on_ranks
 from .settings import SETTINGS
 
@@ -35,7 +41,8 @@ class Demand(NamedTuple):
     """What a pool needs to know before it may refuse calls because of a value."""
 
     is_set_by_script: bool = True
-    relative_digest: bytes = b""  # the short digest of the value with its paths relative to its module
+    relative_digests: tuple[bytes, ...] = ()  # the short digests of the value with its paths relative to places
+    loose_digest: bytes = b""  # the short digest of `_LooseContents`
     versions: tuple[tuple[str, str], ...] = ()  # the libraries whose versions may change the digest, and Python
 
 
@@ -46,7 +53,7 @@ def make_demand(key: Key, contents: Contents, homes: Mapping[int, Key], is_set_b
         code = [type(contents.value), *contents.code]
         packages = {_PYTHON, *(str(getattr(item, "__module__", "")).partition(".")[0] for item in code)}
     versions = tuple((package, version) for package in sorted(packages) if (version := _find_version(package)))
-    return Demand(is_set_by_script, _digest_relative(key, homes), versions)
+    return Demand(is_set_by_script, _list_relative_digests(key, homes), _digest_loosely(key, homes), versions)
 
 
 class Comparison:
@@ -113,11 +120,12 @@ class Comparison:
             return
 
         is_placeholder = any(_has_digest(Contents(key, empty, {}), digest) for empty in find_placeholders(key))
-        if is_placeholder or key[1] in list_pool_names():
+        if is_placeholder or is_pool_value(key):
             return
         has_other_versions = any(_find_version(package) not in ("", version) for package, version in demand.versions)
         may_have_changed = key[0] in _late_modules and has_identity(value_at(key))
-        if has_other_versions or may_have_changed:
+        is_incidental = may_differ_by_chance(key) or _digest_loosely(key, homes) == demand.loose_digest
+        if has_other_versions or may_have_changed or is_incidental:
             self.doubtful.append(name)
         else:
             self.differing.append(name)
@@ -128,7 +136,7 @@ class Comparison:
             return True
         is_equal = _has_digest(Contents(key, value_at(key), homes), digest)
         if not is_equal and key in self._demands:
-            is_equal = _digest_relative(key, homes) == self._demands[key].relative_digest
+            is_equal = not set(_list_relative_digests(key, homes)).isdisjoint(self._demands[key].relative_digests)
         if is_equal:
             _matched.add((key, digest))
         return is_equal
@@ -140,12 +148,18 @@ class Comparison:
             self.doubtful.append(name)
 
 
-class _RelativeContents(Contents):
-    """The digest of a global, in which the paths around its module count by their place relative to that module."""
+class _Place(NamedTuple):
+    name: str
+    directory: str
+    label: str  # what stands for the directory in a path
 
-    def __init__(self, key: Key, homes: Mapping[int, Key]) -> None:
-        root = root_of(key[0], str(sys.modules[key[0]].__file__))
-        self._roots = os.path.realpath(root), root
+
+class _RelativeContents(Contents):
+    """The digest of a global, in which each path counts relative to the innermost of these places that contains it."""
+
+    def __init__(self, key: Key, homes: Mapping[int, Key], places: list[_Place]) -> None:
+        self.found = set[str]()  # the names of all places that contain a path
+        self._places = sorted(places, key=lambda place: -len(place.directory))
         super().__init__(key, value_at(key), homes)
 
     def digest(self, value: Any) -> bytes:
@@ -159,19 +173,85 @@ class _RelativeContents(Contents):
         return super().digest(value)
 
     def _make_relative(self, text: str) -> str:
-        for root in self._roots:
-            # The directory may be a part of a longer text, such as the URL of a database.
-            if root in text and (match := re.search(re.escape(root) + r"(?![\w.-])", text)):
-                return f"{text[: match.start()]}<root>{text[match.end() :]}".replace(os.sep, "/")
-            # A project that keeps its packages in `src/` has its data one level above them.
-            parent = os.path.dirname(root)
-            if (text + os.sep).startswith(parent + os.sep):
-                return f"<root>/..{text.removeprefix(parent)}".replace(os.sep, "/")
-        return text
+        # A directory may be a part of a longer text, such as the URL of a database.
+        matches = [
+            (place, match)
+            for place in self._places
+            if place.directory in text and (match := re.search(re.escape(place.directory) + r"(?![\w.-])", text))
+        ]
+        if not matches:
+            return text
+        self.found.update(place.name for place, _ in matches)
+        place, match = matches[0]
+        return f"{text[: match.start()]}{place.label}{text[match.end() :]}".replace(os.sep, "/")
 
 
-def _digest_relative(key: Key, homes: Mapping[int, Key]) -> bytes:
-    return _RelativeContents(key, homes).result[:SHORT_DIGEST_BYTES]
+class _LooseContents(_RelativeContents):
+    """A relative digest in which the order of lists, tuples and dictionaries does not count."""
+
+    def digest(self, value: Any) -> bytes:
+        is_sequence = type(value) in (list, tuple)
+        if is_sequence and {*map(type, value)} == {str}:
+            return super().digest(sorted(map(self._make_relative, value)))
+        if type(value) is dict and {*map(type, value)} == {str} and len(value) > WATCHED_MAX:
+            return super().digest({name: value[name] for name in sorted(value)})
+        return super().digest(value)
+
+    def _of_object(self, value: Any) -> bytes:
+        is_reference = self._homes.get(id(value), self.key) != self.key
+        if type(value) not in (list, tuple, dict) or is_reference or len(value) > WATCHED_MAX:
+            return super()._of_object(value)
+        if type(value) is dict:
+            return combine_digests("dict", sorted(self.of_all("item", *item) for item in [*value.items()]))
+        return combine_digests("sequence", sorted(map(self.digest, value)))
+
+
+def _list_places(module: str) -> list[_Place]:
+    """Return the home and the temporary directory, and the root from which a module was imported."""
+    # `tempfile.gettempdir` would write a file, and fix the directory for the rest of the program.
+    temporary = attributes_of(sys.modules.get("tempfile")).get("tempdir") or os.environ.get("TMPDIR") or "/tmp"
+    root = root_of(module, str(sys.modules[module].__file__))
+    places = [
+        *_spell_place("root", root, "<root>"),
+        *_spell_place("home", os.path.expanduser("~"), "<home>"),
+        *_spell_place("temporary", str(temporary), "<temporary>"),
+    ]
+    # A project that keeps its packages in `src/` has its data one level above them.
+    for spelling in root, os.path.realpath(root):
+        places += _spell_place("root", os.path.dirname(spelling), "<root>/..")
+    return places
+
+
+def _spell_place(name: str, directory: str, label: str) -> list[_Place]:
+    """Return a place with and without its symbolic links. The top of the file system is no place."""
+    if not os.path.isabs(directory):
+        return []
+    spellings = {os.path.normpath(directory), os.path.realpath(directory)} - {os.sep}
+    return [_Place(name, spelling, label) for spelling in spellings]
+
+
+def _list_relative_digests(key: Key, homes: Mapping[int, Key]) -> tuple[bytes, ...]:
+    """Return the short digest of a global for each choice among the places that contain its paths.
+
+    A path does not show its origin: `~/project/data` may come from the home directory or from `__file__`, or be fixed.
+    """
+    places = _list_places(key[0])
+    with_all = _RelativeContents(key, homes, places)
+    digests = {with_all.result}
+    for count in range(1, len(with_all.found)):
+        for names in combinations(with_all.found, count):
+            digests.add(_RelativeContents(key, homes, [place for place in places if place.name in names]).result)
+    return tuple(sorted(digest[:SHORT_DIGEST_BYTES] for digest in digests))
+
+
+def _digest_loosely(key: Key, homes: Mapping[int, Key]) -> bytes:
+    """Return the short digest of a global without its order, and with all places and the working directory alike."""
+    places = _list_places(key[0])
+    with suppress(FileNotFoundError):  # The working directory has been deleted.
+        for directory in os.getcwd(), os.path.dirname(os.getcwd()):
+            places += _spell_place("working", directory, "")
+    alike = [place._replace(label="<place>") for place in places]
+    return _LooseContents(key, homes, alike).result[:SHORT_DIGEST_BYTES]
 
 
 def _has_digest(contents: Contents, short_digest: bytes) -> bool:

@@ -1,34 +1,48 @@
 """Finds the globals that are meant to have other values in a shared pool, from the source of the user's modules.
 
-A *key* is a tuple of a module's name and the attributes that lead to a value.
+A *key* is a tuple of a module's name and the attributes that lead to a value. A global has the *origins* of the
+top-level statements that define it, and a statement has those of the globals that it uses. A *single* value is a path,
+a string, a number or None.
 """
 
 import ast
 import sys
+from enum import Flag, auto
 from functools import lru_cache
+from pathlib import PurePath
+from types import FunctionType
 from typing import Final
 
-from ...sources.modules import find_user_modules, sources_of
-from ..code.keys import Key
+from ...sources.modules import attributes_of, find_user_modules, sources_of
+from ..code.constants import ATOMS
+from ..code.keys import CACHE, Key, value_at
+from ..code.script import split_dotted_name
 from ..code.variables import VOLATILE
 
-_DIRECTORY_FUNCTIONS: Final = frozenset({"home", "expanduser", "gettempdir"})
-_VARIABLE_READERS: Final = frozenset({"environ", "getenv"})
 _PLACEHOLDERS: Final[dict[str, object]] = {"None": None, "{}": {}, "[]": [], "set()": set()}  # by their source
 
 
-def list_pool_names() -> set[str]:
-    """Return the names of the globals that come from this process's own directories or variables.
+class _Origin(Flag):
+    POOL_VARIABLE = auto()  # a variable that the pool or the batch system sets
+    OTHER_VARIABLE = auto()
+    ENVIRONMENT = auto()  # all variables at once, as in `dict(os.environ)`
+    SET = auto()  # the items of a set, in their order
+    CHANCE = auto()  # the name of the program, or a position in a set
 
-    These are the home and the temporary directory, and the variables that the pool or the batch system sets. A global
-    that is computed from such a global counts too, even in another module.
-    """
-    pool_names = set[str]()
-    for source in sources_of(find_user_modules()).values():  # A module comes after the modules that it imports.
-        for statement in _parse(source.text):
-            if _depends_on_pool(statement, pool_names):
-                pool_names |= _list_defined_names(statement)
-    return pool_names
+
+_NO_ORIGIN: Final = _Origin(0)
+
+
+def is_pool_value(key: Key) -> bool:
+    """Return whether a global is a single value that comes only from variables that the pool sets."""
+    return _trace_origins().get(key[:2]) == _Origin.POOL_VARIABLE and _is_single(value_at(key))
+
+
+def may_differ_by_chance(key: Key) -> bool:
+    """Return whether a global may differ between two processes that have the same settings."""
+    origin = _trace_origins().get(key[:2], _NO_ORIGIN)
+    may_hold_environment = _Origin.ENVIRONMENT in origin and not _is_single(value_at(key))
+    return may_hold_environment or bool(origin & (_Origin.POOL_VARIABLE | _Origin.CHANCE))
 
 
 def find_placeholders(key: Key) -> list[object]:
@@ -56,14 +70,106 @@ def _parse(text: bytes) -> list[ast.stmt]:
         return []
 
 
-def _depends_on_pool(statement: ast.stmt, pool_names: set[str]) -> bool:
-    nodes = [*ast.walk(statement)]
-    names = {node.id for node in nodes if isinstance(node, ast.Name)}
-    names |= {node.attr for node in nodes if isinstance(node, ast.Attribute)}
-    strings = [node.value for node in nodes if isinstance(node, ast.Constant) and isinstance(node.value, str)]
+def _is_single(value: object) -> bool:
+    return type(value) in ATOMS or issubclass(type(value), PurePath)
 
-    reads_pool_variable = bool(names & _VARIABLE_READERS) and any(map(VOLATILE.match, strings))
-    return reads_pool_variable or bool(names & _DIRECTORY_FUNCTIONS) or bool(names & pool_names)
+
+def _trace_origins() -> dict[Key, _Origin]:
+    """Return the origins of the globals in the user's modules, for those that have any."""
+    origins: dict[Key, _Origin] = {}
+    for module, source in sources_of(find_user_modules()).items():  # A module comes after the modules that it imports.
+        namespace = attributes_of(sys.modules.get(module))
+        for statement in _parse(source.text):
+            origins |= _find_imported_origins(module, statement, origins)
+            origin = _find_origin(module, statement, origins)
+            if not origin:
+                continue
+            for name in _list_defined_names(statement):
+                origins[module, name] = origins.get((module, name), _NO_ORIGIN) | origin
+                # Only some parts of a compound value may be the pool's, so what is taken from it is not certainly so.
+                value = namespace.get(name)
+                is_compound = not _is_single(value) and type(value) not in (FunctionType, CACHE)
+                if is_compound and _Origin.POOL_VARIABLE in origin:
+                    origins[module, name] |= _Origin.CHANCE
+    return origins
+
+
+def _find_imported_origins(module: str, statement: ast.stmt, origins: dict[Key, _Origin]) -> dict[Key, _Origin]:
+    """Return the origins of the globals that a statement imports with `from`."""
+    namespace = attributes_of(sys.modules.get(module))
+    aliases = [alias for node in ast.walk(statement) if isinstance(node, ast.ImportFrom) for alias in node.names]
+    imported: dict[Key, _Origin] = {}
+    for alias in aliases:
+        for (owner, name), origin in origins.items():
+            new_name = alias.asname or name
+            if alias.name in (name, "*") and namespace.get(new_name) is attributes_of(sys.modules.get(owner)).get(name):
+                imported[module, new_name] = origin
+    return imported
+
+
+def _find_origin(module: str, code: ast.AST, origins: dict[Key, _Origin]) -> _Origin:
+    """Return the origins of a statement or an expression, given those of the globals that are defined before it."""
+    nodes = [*ast.walk(code)]
+    origin = _find_variable_origin(nodes)
+    for node in nodes:
+        match node:
+            case ast.Set() | ast.SetComp() | ast.Call(func=ast.Name(id="set" | "frozenset")):
+                origin |= _Origin.SET
+            case ast.Subscript(value=ast.Name(id="argv") | ast.Attribute(attr="argv"), slice=ast.Constant(value=0)):
+                origin |= _Origin.CHANCE
+            case ast.Call(func=ast.Name(id="enumerate" | "zip") | ast.Attribute(value=ast.Constant(), attr="join")):
+                if any(_Origin.SET in _find_origin(module, argument, origins) for argument in node.args):
+                    origin |= _Origin.CHANCE
+            case ast.Name() | ast.Attribute():
+                origin |= origins.get(_resolve(module, node), _NO_ORIGIN)
+
+    if any(isinstance(node, ast.Name) and node.id == "sorted" for node in nodes):
+        origin &= ~_Origin.SET
+    return origin
+
+
+def _find_variable_origin(nodes: list[ast.AST]) -> _Origin:
+    """Return which kinds of environment variables these nodes read."""
+    readers = {node for node in nodes if _is_variable_reader(node)}
+    origin = _NO_ORIGIN
+    for node in nodes:
+        match node:
+            case (
+                ast.Subscript(value=reader, slice=name)
+                | ast.Call(func=ast.Attribute(value=reader, attr="get" | "setdefault") | reader, args=[name, *_])
+                | ast.Compare(left=name, comparators=[reader])
+            ) if reader in readers:
+                readers.remove(reader)
+                origin |= _classify_variable(name, nodes)
+    if readers:  # These are not asked for one variable.
+        origin |= _Origin.ENVIRONMENT
+    return origin
+
+
+def _is_variable_reader(node: ast.AST) -> bool:
+    match node:
+        case ast.Name(id=name) | ast.Attribute(attr=name):
+            return name in ("environ", "getenv")
+    return False
+
+
+def _classify_variable(name: ast.expr, statement_nodes: list[ast.AST]) -> _Origin:
+    """Return the origin of a variable. If its name is computed, it may be any string in its statement."""
+    candidates = [name] if isinstance(name, ast.Constant) else statement_nodes
+    if any(isinstance(node, ast.Constant) and VOLATILE.match(str(node.value)) for node in candidates):
+        return _Origin.POOL_VARIABLE
+    return _Origin.OTHER_VARIABLE
+
+
+def _resolve(module: str, node: ast.Name | ast.Attribute) -> Key:
+    """Return the key of the global that `NAME` or `package.module.NAME` means in a module, or else an empty tuple."""
+    names = split_dotted_name(node)
+    namespace = attributes_of(sys.modules.get(module))
+    for name in names[:-1]:
+        namespace = attributes_of(namespace.get(name))
+    if not names or not namespace:
+        return ()
+    return str(namespace.get("__name__")), names[-1]
 
 
 def _list_defined_names(statement: ast.stmt) -> set[str]:

@@ -1,0 +1,133 @@
+"""A shared pool accepts its own values, warns of those that may differ by chance, and refuses all others."""
+
+import sys
+import tempfile
+from importlib.util import module_from_spec, spec_from_file_location
+
+import msgpack
+import pytest
+
+from penstock.capture.code.keys import value_at
+from penstock.capture.objects.contents import Contents, homes_in
+from penstock.capture.state import comparing, pool_values
+from penstock.capture.state.receiving import read_description
+
+KEY = "compared", "X"
+IMPORTS = "import os, sys, tempfile\nfrom pathlib import Path\n"
+BASE = "THREADS = int(os.environ['OMP_NUM_THREADS'])"
+RATE = "int(os.environ.get('RATE', 1))"
+
+
+@pytest.fixture
+def judge(tmp_path, monkeypatch):
+    """Return a function that runs a module as a program and as a pool, and returns the verdict on its global `X`."""
+    names = "compared_base", "compared"
+    monkeypatch.setattr(comparing, "_matched", set())
+    monkeypatch.setattr(pool_values, "find_user_modules", lambda: {name: sys.modules[name] for name in names})
+
+    def enter(side, root, working, source, **variables):
+        for directory in root, working:
+            (tmp_path / directory).mkdir(parents=True, exist_ok=True)
+        monkeypatch.chdir(tmp_path / working)
+        monkeypatch.setattr(sys, "argv", [f"{side}.py"])
+        monkeypatch.setattr(tempfile, "tempdir", str(tmp_path / f"{side}-tmp"))
+        for name, value in {"HOME": str(tmp_path / side), **variables}.items():
+            monkeypatch.setenv(name, value)
+        for name, text in zip(names, (BASE, source), strict=True):
+            path = tmp_path / root / f"{name}.py"
+            path.write_text(IMPORTS + text)
+            module = module_from_spec(spec_from_file_location(name, path))
+            monkeypatch.setitem(sys.modules, name, module)
+            exec(IMPORTS + text, vars(module))
+
+    def judge(source, pool_source=None, is_set_by_script=False):
+        enter("program", "program/project", "program/project", source, RATE="3", OMP_NUM_THREADS="8")
+        homes = homes_in(["compared"])
+        contents = Contents(KEY, value_at(KEY), homes)
+        description = {
+            "digests": [(KEY, contents.result[: comparing.SHORT_DIGEST_BYTES])],
+            "demands": [(KEY, comparing.make_demand(KEY, contents, homes, is_set_by_script))],
+            "modules": ["compared"],
+        }
+        enter("pool", "srv/code", "var/run", pool_source or source, RATE="1", OMP_NUM_THREADS="1")
+        comparison = comparing.Comparison(read_description(msgpack.packb(description)), may_see_libraries=False)
+        comparison.advance()
+        if comparison.differing:
+            return "refused"
+        return "doubtful" if comparison.doubtful else "accepted"
+
+    return judge
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        "X = Path.home() / '.cache'",
+        "X = os.path.expanduser('~/project/data')",
+        "X = {'cache': Path.home() / '.cache', 'data': Path(__file__).parent / 'data', 'rate': 1}",
+        "X = [tempfile.gettempdir(), str(Path(__file__).parent.parent)]",
+        "X = int(os.getenv('OMP_NUM_THREADS'))",
+        "import compared_base as base\nX = 100 * base.THREADS",
+        "from compared_base import THREADS as N\nX = 100 * N",
+    ],
+)
+def test_the_pool_s_own_values_are_accepted(judge, source):
+    assert judge(source) == "accepted"
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        f"X = {{'cache': Path.home() / '.cache', 'rate': {RATE}}}",
+        f"S = {{'cache': Path.home() / '.cache', 'rate': {RATE}}}\nX = S['rate']",
+        f"X = [os.path.abspath('out'), {RATE}]",
+        "X = Path.home() / os.environ['RATE']",
+        f"THREADS = {RATE}\nX = THREADS",
+        "ENV = dict(os.environ)\nX = ENV['RATE']",
+        "X = list({'a', os.environ['RATE']})",
+        f"X = {{'a': {RATE}, 'b': 4 - {RATE}}}",
+    ],
+)
+def test_a_setting_is_not_excused_by_its_neighbours(judge, source):
+    assert judge(source) == "refused"
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        "X = os.path.basename(sys.argv[0])",
+        "X = dict(os.environ)",
+        "X = os.environ.copy()",
+        "X = os.path.abspath('out')",
+        "X = {'out': Path('../out').resolve(), 'data': Path(__file__).parent / 'data'}",
+        f"X = {RATE} * int(os.environ['OMP_NUM_THREADS'])",
+        "X = {'threads': os.environ['OMP_NUM_THREADS']}",
+        "S = {'threads': os.environ['OMP_NUM_THREADS'], 'seed': os.getcwd()[-1]}\nX = S['seed']",
+    ],
+)
+def test_what_may_differ_by_chance_is_doubtful(judge, source):
+    assert judge(source) == "doubtful"
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        "X = list(ITEMS)",
+        "X = tuple(ITEMS)",
+        "X = {word: len(word) for word in ITEMS}",
+        "X = {'pairs': [(word, 1) for word in ITEMS]}",
+        "X = [f'{word}{n}' for word in ITEMS for n in range(1001)]",
+        "X = {f'{word}{n}': n for word in ITEMS for n in range(1001)}",
+    ],
+)
+def test_another_order_is_doubtful(judge, source):
+    assert judge(source.replace("ITEMS", "'ab'"), source.replace("ITEMS", "'ba'")) == "doubtful"
+
+
+def test_other_positions_in_a_set_are_doubtful(judge):
+    source = "WORDS = list({{{}}})\nX = {{word: n for n, word in enumerate(WORDS)}}"
+    assert judge(source.format("0, 8"), source.format("8, 0")) == "doubtful"
+
+
+def test_an_order_that_the_script_has_set_is_refused(judge):
+    assert judge("X = ['a', 'b']", "X = ['b', 'a']", is_set_by_script=True) == "refused"
