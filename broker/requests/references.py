@@ -22,16 +22,20 @@ NO_FIELDS: Final[Args] = {}
 def take_incarnations(state: State, request: Request, caller: Caller | None) -> Args:
     """Remove the argument `incarnations` from a request, and raise NotFound if one of its queues was deleted.
 
-    The argument lists (queue name, incarnation) pairs. A client passes None as the incarnation to ask for it. The
-    result has the fields that answer this in the reply to a read, and is otherwise empty.
+    The argument lists (queue name, incarnation) pairs. A client that does not know a queue's incarnation yet passes
+    None to ask for it.
+
+    Return the fields to add to the reply: `{INCARNATION: ...}` if the client has asked about an existing queue, and
+    otherwise none.
     """
     pairs = request.args.pop(INCARNATIONS)
     reply_fields = NO_FIELDS
     if not INCARNATIONS_KIND.fits(pairs):
         raise INCARNATIONS_KIND.wrong(pairs, INCARNATIONS)
     for name, incarnation in pairs:
-        if caller is not None and SEE not in caller.on(name):
-            continue  # The check of rights refuses a request that uses this queue.
+        is_hidden_from_caller = caller is not None and SEE not in caller.on(name)
+        if is_hidden_from_caller:
+            continue  # Reveal nothing about this queue. The permission check later refuses a request that uses it.
         if incarnation is not None:
             check_incarnation(state, request.op, name, incarnation)
         elif (queue := state.queues.get(name)) is not None:

@@ -95,26 +95,32 @@ def check_key(once: str | None) -> str | None:
 def retry_part(op: str, args: Mapping[str, Any], fresh: bool, once: str | None = None) -> Steps[list[Retried]]:
     """Do what one `job_retry` or `job_retry_dead` does, but let each job wait for the latest retries of its parents.
 
-    Return the jobs that were retried. `once` is an idempotency key. A repeated call with that key continues after the
-    steps that the earlier call has carried out.
+    Return the jobs that were retried. A *step* is one request of a plan. `once` is an idempotency key, and an earlier
+    call with that key may have left one of three states:
+
+    - The key is used up, and steps are stored. That call has finished, so return the results of its steps.
+    - The key is used up, but no steps are stored. That call needed no plan, so repeat its request for the stored reply.
+    - Steps are stored, but the key is unused. That call was interrupted, so plan and retry the remaining jobs.
     """
     request_args = {**args, **_fresh_args(fresh)}
-    # Look up what an earlier call with this key has done. `prefix` starts the key of each step. It is a hash of the key
-    # and the request, without the argument that identifies the instance of the queue. Without `once`, it is None.
+
+    # Look up what an earlier call has done. The steps have the keys "PREFIX/0", "PREFIX/1" and so on. The prefix is a
+    # hash of `once` and the request, without the argument that identifies the instance of the queue. Without `once`,
+    # the prefix and the keys are None.
     prefix = once and sha256(repr((once, op, {**request_args, INCARNATIONS: None})).encode()).hexdigest()
     stored_reply = (yield from fetch_stored_reply(once)) if once else None
+    is_key_used = stored_reply is not None
     done_steps = (yield from _read_steps(prefix)) if prefix else []
     retried = [entry for body in done_steps for entry in _list_retried(body)]
-    if done_steps and stored_reply is not None:  # The earlier call has finished.
+    if done_steps and is_key_used:  # The earlier call has finished.
         return retried
 
-    # Plan the rest. Only `job_retry_dead` has a "limit", which the jobs that are retried already reduce. Without a
-    # plan, a single request is enough.
+    # Plan the rest. Only `job_retry_dead` has a "limit", and the jobs of the earlier call count towards it.
     remaining_args = (
         {**args, "limit": args["limit"] - sum(count for _, count, _ in retried)} if "limit" in args else args
     )
-    runs = [] if stored_reply is not None else (yield from _fetch_plan(op, remaining_args))
-    if not runs and not done_steps:
+    runs = [] if is_key_used else (yield from _fetch_plan(op, remaining_args))
+    if not runs and not done_steps:  # Without a plan, a single request is enough.
         return _list_retried((yield from _send(op, request_args, once)))
     if not runs and remaining_args.get("limit"):  # An interrupted call has left only jobs that need no plan.
         runs = [(0, remaining_args["limit"], False)]  # One run without `job_rerun`. Its first job does not matter.
@@ -125,6 +131,7 @@ def retry_part(op: str, args: Mapping[str, Any], fresh: bool, once: str | None =
     # leave a gap in the stored replies.
     may_skip = not once and ("limit" in args or args.get("count", 1) > 1)
     retried += yield from _follow_plan(op, request_args, runs, keys, may_skip)
+
     if once:
         # This empty transaction uses up the key, which shows a repeated call that all steps are done.
         yield Request("transact", {"once": once}, wire.pack_payload([]))
