@@ -268,17 +268,25 @@ class SendTracker:
     def record_release(self, since: int, receivers: set[Trail]) -> None:
         """Link the unanswered outputs of a released message, so that a refusal leaves no gap among them.
 
-        `receivers` got the message at the clock `since`. Each batch gets the next batch of its lane as a *sequel*. If
-        the lane gives up a batch, it gives up its sequels too.
+        To release a message is to return it to its queue without an ack. Its outputs may still be on their way, in
+        several batches. If an early batch were refused and a later one stored, the stored outputs would have a gap. So
+        each batch gets the next batch of its lane as a *sequel*, which the lane can give up together with it.
+
+        `receivers` are the trails of the actors that got the message, at the clock `since`.
         """
         for trail in {self.find_trail(), *receivers}:
-            # Go through the sends since the receive, from the newest to the oldest.
+            # Collect the unanswered batches with sends since the receive, from the newest to the oldest.
             shares = takewhile(lambda share: share.clocks[-1] > since, reversed(trail.shares.values()))
+            unanswered = [share.tracked for share in shares if not share.tracked.batch.done]
+
+            # In this order, a batch's sequel is the batch of its lane that was visited last.
             next_by_lane: dict[Carrier, TrackedBatch] = {}
-            for tracked in [share.tracked for share in shares if not share.tracked.batch.done]:
-                if (sequel := next_by_lane.get(tracked.lane)) is not None and sequel not in tracked.sequels:
+            for tracked in unanswered:
+                sequel = next_by_lane.get(tracked.lane)
+                if sequel is not None and sequel not in tracked.sequels:
                     tracked.sequels.append(sequel)
-                    sequel.hasten(is_final=False)  # The outputs of the next input must not join this batch.
+                    # Send the sequel now if it is still open, so that the next message's outputs cannot join it.
+                    sequel.hasten(is_final=False)
                 next_by_lane[tracked.lane] = tracked
 
     def record_raised(

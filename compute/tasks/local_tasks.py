@@ -22,17 +22,27 @@ def local_call(task: Any, target: Any) -> tuple[Any, Callable[..., Any]]:
     bound = target if type(target) is partial else partial(task)  # A bare task is a `partial` without arguments.
 
     def prepare(args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
-        """Check a call's arguments, and return the pair (args, kwargs) to send. Raises InvalidArgument."""
+        """Check a call's arguments, and return the pair (args, kwargs) to send. Raises InvalidArgument.
+
+        The check covers the arguments of the `partial` too. Rewritten arguments include them, because they go to the
+        task's bare function. Otherwise the `partial` itself is sent, so the call's arguments are returned unchanged.
+        """
         if not (rewrites_arguments or task.validate):
             return args, kwargs
 
-        new_args, new_kwargs = _check_arguments(task, (*bound.args, *args), {**bound.keywords, **kwargs})
-        is_single_job = task.batch and not new_args  # A list of jobs would be a positional argument.
+        all_args = (*bound.args, *args)
+        all_kwargs = {**bound.keywords, **kwargs}
+        checked_args, checked_kwargs = _check_arguments(task, all_args, all_kwargs)
+
+        # The function of a batch task takes a list of jobs, which `_check_arguments` returns by position. Without a
+        # list, all keywords are the fields of one job, so none of them can set a parameter of the function itself.
+        is_single_job = task.batch and not checked_args
         if is_single_job and bound.keywords.keys() & signature_of(task.function).parameters.keys():
             hint = 'pass a list of jobs, as in [{"x": 1}], because a single job cannot set it'
             raise InvalidArgument(f"the partial sets a parameter of the batch task {task.name}", hint)
+
         if rewrites_arguments:
-            return new_args, new_kwargs
+            return checked_args, checked_kwargs
         return args, kwargs
 
     # A `partial` is sent as it is, unless its arguments are merged into the rewritten ones.

@@ -118,7 +118,12 @@ class WrapperCode:
             self.adds_unknown = True
 
     def _record_implied_needs(self, ops: set[str], tested_variables: set[str]) -> None:
-        """Record the needs that follow from the function as a whole, once the flow has run."""
+        """Record the needs that follow from the function as a whole, once the flow has run.
+
+        `ops` has the operations of all its steps. `tested_variables` has the variables whose truth it tests, as in
+        `if args:`. ARGS, KWARGS and BOTH are sets of variables. `flow.makes_key` means that `f(1)` and `f(x=1)` may
+        behave differently even if neither form is needed, as when a cache builds its key from both variables.
+        """
         flow = self._flow
         is_helper = self._depth > 0
         loaded_variables = ops & BOTH
@@ -129,14 +134,17 @@ class WrapperCode:
         # Testing whether `args` is empty may be a way to refuse positional arguments.
         if "ARGS" in tested_variables:
             uses_args = flow.makes_key or "ARGS" in flow.needs
-            if not is_helper and not uses_args:  # as in `assert not args`
+            # A wrapper that has no other use for `args`, as in `assert not args`, is taken to accept only names.
+            if not is_helper and not uses_args:
                 flow.needs |= KWARGS
             # A helper that tests `args` and can raise an exception may refuse either form.
             elif is_helper and "RAISE_VARARGS" in ops:
                 flow.needs |= BOTH
 
+        # Instructions that this module does not understand may do anything, so assume that they use both variables.
         if not _are_understood(ops):
-            flow.use(Value(holds=BOTH))  # The instructions may mean anything, so the user is asked.
+            flow.use(Value(holds=BOTH))
+
         # A truth test can make `f(1)` and `f(x=1)` behave differently.
         flow.makes_key |= bool(tested_variables)
 
