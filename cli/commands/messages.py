@@ -122,7 +122,7 @@ def _send_stdin(send_all: Callable[..., Sent], once: str | None, size_max: int, 
 
 
 def _send_lines(
-    stdin: io.BufferedReader, source: ArrivingInput, send_all: Callable[..., Sent], once: str | None, size_max: int
+    stdin: io.BufferedReader[Any], source: ArrivingInput, send_all: Callable[..., Sent], once: str | None, size_max: int
 ) -> Sent:
     """Publish the lines of `stdin`, which reads from `source`, and show their count. Return the receipt of `send_all`.
 

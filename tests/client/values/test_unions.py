@@ -160,3 +160,14 @@ class Ranked(TypedDict):
 def test_a_container_does_not_take_the_written_number_of_another_member(container):
     converter = find_converter(dict[str, container] | Ranked)
     assert repr(rebuild(converter, {"rank": 1}, "the argument", TEXT)) == repr({"rank": Rank.FIRST})
+
+
+@pytest.mark.parametrize(("annotation", "expected"), [(Point | list[int], [1]), (Point | list[str], Point(1))])
+def test_a_callers_list_becomes_a_named_tuple_only_if_it_fits_no_list(broker, client, annotation, expected):
+    @task(queue="points", name="points", typed=True)
+    def show(point: annotation) -> str:
+        return repr(point)
+
+    job = show.submit(client, [1])
+    broker.run_tasks("points", show)
+    assert job.result(60) == repr(expected)
