@@ -13,6 +13,7 @@ from contextlib import suppress
 from types import FrameType
 from typing import Any, Final
 
+from ...common.audit_hook import listen
 from ...common.errors import InvalidArgument
 
 FILE_TYPES: Final = io.TextIOWrapper, io.BufferedWriter, io.BufferedRandom, io.FileIO
@@ -36,19 +37,17 @@ class OutputGuard:
         self.names: set[str] = set()  # the names of the protected files
         self._new_importers: dict[str, str] = {}  # for each empty file that was just opened, the importing module
         self._watched: list[tuple[io.IOBase, str, str]] = []  # each open object of such a file, its path and its module
-        sys.addaudithook(self._refuse_truncation)
+        listen(["open"], self._refuse_truncation)
 
     def _refuse_truncation(self, event: str, arguments: tuple[Any, ...]) -> None:
         """Raise InvalidArgument if this audit event shows that an import is about to empty a protected file."""
-        if event != "open":
-            return
         file, flags = arguments[0], arguments[2]
         if not flags & os.O_TRUNC or isinstance(file, int):
             return
         path = os.fsdecode(file)
         if os.path.basename(path) not in self.names or not os.path.isfile(path):
             return
-        opener = sys._getframe().f_back
+        opener = sys._getframe(1).f_back  # The frame in between is that of the audit hook.
         if opener is None or (module := _find_importing_module(opener)) is None:
             return
         from .receiving import is_on_ranks  # Few workers get this far.

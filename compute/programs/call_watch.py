@@ -97,8 +97,8 @@ class CallWatch:
             self._has_compared = True
             if (difference := differences.find_error()) is not None:
                 error = _add_fault(error, difference)
-        if programs.output_guard is not None:
-            error = _add_fault(error, programs.output_guard.find_refusal())
+        if programs.output_guard is not None and (refusal := programs.output_guard.find_refusal()):
+            error = _add_fault(error, refusal)
         if programs.lost_files is not None:
             error = _add_fault(error, programs.lost_files.end(self._running))
         return error
