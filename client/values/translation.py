@@ -408,12 +408,13 @@ def _rank(union: Converter, reading: Reading, plain: Any, member: Converter) -> 
     is_own_class = type(plain) is cls and cls.__module__ != "builtins"
     names = () if reading.classes is EVERYTHING else reading.classes
     is_named = any(lost.__name__ in names for lost in member.lost_classes) and member.has_shape(plain)
-    is_from_caller = reading.converts_arrays and not reading.is_written
+    # Python sends a named tuple as a tuple. `EVERYTHING` marks a task's result, and `converts_arrays` a caller's value.
+    is_from_python = not reading.is_written and (reading.converts_arrays or reading.classes is EVERYTHING)
     is_unlikely = (
         (cls is timedelta and type(plain) is str and (reading.is_event or not reading.is_json))
         or (cls in COLLECTIONS and type(plain) is not cls)
         or (cls in SEQUENCES and type(plain) is str and reading.is_written)
-        or (is_named_tuple(cls) and type(plain) is list and is_from_caller)
+        or (is_named_tuple(cls) and type(plain) is list and is_from_python)
         or (is_typed_dict(cls) and not (isinstance(plain, dict) and find_required_keys(cls) <= plain.keys()))
     )
     is_converted = member.needs_rebuilding or cls in TIMES or _is_unknown_class(member)

@@ -163,11 +163,12 @@ def test_a_container_does_not_take_the_written_number_of_another_member(containe
 
 
 @pytest.mark.parametrize(("annotation", "expected"), [(Point | list[int], [1]), (Point | list[str], Point(1))])
-def test_a_callers_list_becomes_a_named_tuple_only_if_it_fits_no_list(broker, client, annotation, expected):
+def test_a_list_from_python_becomes_a_named_tuple_only_if_it_fits_no_list(broker, client, annotation, expected):
     @task(queue="points", name="points", typed=True)
-    def show(point: annotation) -> str:
-        return repr(point)
+    def show(point: annotation) -> tuple[str, annotation]:
+        return repr(point), [1]
 
     job = show.submit(client, [1])
     broker.run_tasks("points", show)
-    assert job.result(60) == repr(expected)
+    argument, result = job.result(60)
+    assert argument == repr(result) == repr(expected)
