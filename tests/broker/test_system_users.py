@@ -9,11 +9,12 @@ import textwrap
 from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 
+import psutil
 import pytest
 import zmq
 from kit.project import ROOT
 from kit.second_user import AS_USER, OTHER_USER, USER, list_sockets, needs_second_user, try_sockets
-from kit.waiting import LIMIT_S, wait_for_log
+from kit.waiting import LIMIT_S, wait_for_log, wait_until
 
 import penstock
 from penstock.broker.config import Limits
@@ -68,8 +69,18 @@ def running(directory, command, ready="ready for", **variables):
         wait_for_log(log, ready)
         yield [process.pid]
     finally:
+        # The private broker of an executor outlives its script for a moment, and still writes into the directory.
+        descendants = psutil.Process(process.pid).children(recursive=True)
         process.stdin.close()
         stop(process)
+        wait_until(lambda: all(map(has_exited, descendants)), "the exit of all child processes")
+
+
+def has_exited(process):
+    try:
+        return process.status() == psutil.STATUS_ZOMBIE
+    except psutil.NoSuchProcess:
+        return True
 
 
 def run_script(directory, text, **variables):
