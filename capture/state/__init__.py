@@ -16,7 +16,7 @@ before it is sent.
 | `imports` | runs a function as soon as a module has been imported |
 | `seeds` | notices calls that rely on how the program has seeded its random numbers |
 | `rank_analysis` | finds what a module derives from an MPI communicator |
-| `ranks` | decides from that which globals the ranks keep, and checks MPI calls |
+| `ranks` | uses that analysis to decide which globals the ranks keep, and checks MPI calls |
 | `packing` | pickles one value, without the parts that a worker has itself |
 | `sending` | keeps the description of the state up to date, and stores it where workers find it |
 | `receiving`, `merging` | compare the description with a worker's values, and update these in place |

@@ -158,7 +158,7 @@ class _RelativeContents(Contents):
     """The digest of a global, in which each path counts relative to the innermost of these places that contains it."""
 
     def __init__(self, key: Key, homes: Mapping[int, Key], places: list[_Place]) -> None:
-        self.found = set[str]()  # the names of all places that contain a path
+        self.matched_places = set[str]()  # the names of all places that contain a path
         self._places = sorted(places, key=lambda place: -len(place.directory))
         super().__init__(key, value_at(key), homes)
 
@@ -181,7 +181,7 @@ class _RelativeContents(Contents):
         ]
         if not matches:
             return text
-        self.found.update(place.name for place, _ in matches)
+        self.matched_places.update(place.name for place, _ in matches)
         place, match = matches[0]
         return f"{text[: match.start()]}{place.label}{text[match.end() :]}".replace(os.sep, "/")
 
@@ -238,8 +238,8 @@ def _list_relative_digests(key: Key, homes: Mapping[int, Key]) -> tuple[bytes, .
     places = _list_places(key[0])
     with_all = _RelativeContents(key, homes, places)
     digests = {with_all.result}
-    for count in range(1, len(with_all.found)):
-        for names in combinations(with_all.found, count):
+    for count in range(1, len(with_all.matched_places)):
+        for names in combinations(with_all.matched_places, count):
             digests.add(_RelativeContents(key, homes, [place for place in places if place.name in names]).result)
     return tuple(sorted(digest[:SHORT_DIGEST_BYTES] for digest in digests))
 

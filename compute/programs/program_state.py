@@ -142,8 +142,8 @@ class ProgramStates:
     def check(self, running: Running, header: str, fetch: Fetch, may_see_libraries: bool) -> Verdict:
         """Compare this process's values with the program's.
 
-        A difference that does not fail the call causes a warning, and keeps the job's result from being reused. The
-        arguments are those of `start_comparison`.
+        A difference that does not fail the call causes a warning, and keeps the job's result from being reused.
+        `start_comparison` explains the arguments.
         """
         if self._receiver is not None:  # The program has sent its values, so only those that were not installed differ.
             for name, reason in [*self._receiver.failures.items()]:
