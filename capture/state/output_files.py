@@ -17,6 +17,7 @@ from ...common.audit_hook import listen
 from ...common.errors import InvalidArgument
 
 FILE_TYPES: Final = io.TextIOWrapper, io.BufferedWriter, io.BufferedRandom, io.FileIO
+STDERR: Final = 2  # The standard streams have names such as "<stdout>", which are no paths.
 
 
 def list_output_files() -> tuple[str, ...]:
@@ -25,7 +26,8 @@ def list_output_files() -> tuple[str, ...]:
     The names have no directories, because a pool may run in another directory than the program.
     """
     files = [referrer for referrer in gc.get_referrers(io.FileIO) if type(referrer) is io.FileIO]
-    paths = [getattr(file, "name", None) for file in files if not file.closed and file.mode in ("wb", "rb+", "wb+")]
+    outputs = [file for file in files if not file.closed and file.mode in ("wb", "rb+", "wb+")]
+    paths = [getattr(file, "name", None) for file in outputs if file.fileno() > STDERR]
     names = {os.path.basename(os.fsdecode(path)) for path in paths if isinstance(path, str | bytes | os.PathLike)}
     return tuple(sorted(names))
 

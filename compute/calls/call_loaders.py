@@ -50,6 +50,7 @@ class CallLoader:
         self.is_pickled = is_pickled
         self._load_fields = load_fields
         self._signature = Signature(name, load_fields, 0)
+        self._checked_form: tuple[object, ...] | None = None  # the names and types of the fields that passed last
 
     def check_submitter(self, running: Running) -> None:
         """Do nothing, because the function is not known before the call is loaded."""
@@ -99,7 +100,11 @@ class CallLoader:
         return LoadedCall(first.function, (arguments,), {}, encoder_of_calls(True), True, is_batch=True, finals=finals)
 
     def _load(self, fields: dict[str, Any]) -> LoadedCall:
-        self._signature.check(fields)
+        # The check looks only at names and types, except that it also looks into the keyword arguments.
+        form = *fields, *map(type, fields.values())
+        if form != self._checked_form or fields.get("kwargs"):
+            self._signature.check(fields)
+            self._checked_form = form
         return self._load_fields(**fields)
 
 

@@ -38,6 +38,13 @@ class Call(Protocol):
 class CallWatch:
     """Watches one call. Use `begin` before it, `find_failure` and `finish` after it, and `close` in any case."""
 
+    _recorder: RecordedCall | None = None
+    _generators: Watched | None = None  # The random number generators that the call may draw from.
+    _checks_paths = False  # Whether the call's relative paths are being checked.
+    _has_compared = False  # Whether this worker was compared with the program after the call.
+    # Returns the packages from which the call has drawn random numbers without a seed.
+    _list_unseeded_draws: Callable[[], list[tuple[str, int]]] = list
+
     def __init__(self, running: Running, first: Running, is_of_program: bool, is_pickled: bool) -> None:
         """Start to watch the `running` call, which may still have to be loaded.
 
@@ -48,13 +55,8 @@ class CallWatch:
         self._first = first
         self._is_of_program = is_of_program
         self._is_pickled = is_pickled
-        # Loading a pickled call runs the executor's initializer, whose inputs count for all its calls.
-        self._recorder: RecordedCall | None = start_recorded_call(first) if is_pickled else None
-        self._generators: Watched | None = None  # The random number generators that the call may draw from.
-        self._checks_paths = False  # Whether the call's relative paths are being checked.
-        self._has_compared = False  # Whether this worker was compared with the program after the call.
-        # Returns the packages from which the call has drawn random numbers without a seed.
-        self._list_unseeded_draws: Callable[[], list[tuple[str, int]]] = list
+        if is_pickled:  # Loading such a call runs the executor's initializer, whose inputs count for all its calls.
+            self._recorder = start_recorded_call(first)
 
     @property
     def is_recorded(self) -> bool:

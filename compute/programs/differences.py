@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 from ...common.errors import InvalidArgument, PermissionDenied
 from ...protocol.bundles import reference_in
-from ...protocol.headers import BUNDLE, FUNCTION
+from ...protocol.headers import BUNDLE, FUNCTION, STATE
 from ...protocol.log_lines import NOTE
 from ..tasks.current_job import Running, running_call
 from ..tasks.retry_later import mark_refusal
@@ -38,6 +38,8 @@ class Differences:
         self._code: CodeComparison | None = None  # This is None unless the call runs the pool's own files.
         # The values of these two attributes, by a job's bundle header and its called module.
         self._prepared: dict[tuple[str, str], tuple[str, CodeComparison | None]] = {}
+        self._compared: object = None  # the bundle, the state and the called module of the running call
+        self._agreed_count = 0  # the size of `sys.modules` when the worker last agreed with these, or 0
         self._libraries: dict[str, str] = {}  # the program's versions that have yet to be compared with the pool's
         self._module_count = 0  # the size of `sys.modules` when libraries were last compared
 
@@ -50,17 +52,24 @@ class Differences:
     def start(self, module: str = "") -> None:
         """Turn to the program of the running call. `module` is the module of a function that is called by name."""
         running = running_call()
-        if running is None or not running.origin.pool_directory or type(running.headers.get(BUNDLE)) is not str:
-            self.other_directory = ""
-            self._code = None
+        headers = running.headers if running is not None and running.origin.pool_directory else {}
+        compared = headers.get(BUNDLE), headers.get(STATE), module
+        if compared == self._compared:
             return
 
-        key = running.headers[BUNDLE], module
-        if key not in self._prepared:
-            if len(self._prepared) >= PROGRAMS_MAX:
-                self._prepared.clear()
-            self._prepared[key] = self._prepare(running, module)
-        self.other_directory, self._code = self._prepared[key]
+        self._compared = None
+        self._agreed_count = 0
+        if running is None or type(headers.get(BUNDLE)) is not str:
+            self.other_directory = ""
+            self._code = None
+        else:
+            key = headers[BUNDLE], module
+            if key not in self._prepared:
+                if len(self._prepared) >= PROGRAMS_MAX:
+                    self._prepared.clear()
+                self._prepared[key] = self._prepare(running, module)
+            self.other_directory, self._code = self._prepared[key]
+        self._compared = compared
 
     def _prepare(self, running: Running, module: str) -> tuple[str, CodeComparison | None]:
         """Return the values of `other_directory` and `_code` for the first call of a program to this module."""
@@ -91,14 +100,18 @@ class Differences:
         Pass the `package` of a function that is called by name and has not run. A pool with another version of that
         package then gets the job.
         """
+        module_count = len(sys.modules)
+        if module_count == self._agreed_count:  # Only an import can add something to compare.
+            return None
+
         if self._code is not None and (error := _find_code_error(self._code)) is not None:
             if package:
                 mark_refusal(error, FUNCTION, [package])
             return error
 
-        if programs.failures == {}:  # This worker has taken all of the program's values.
-            return None
-        return programs.compare_state()
+        agrees, error = programs.compare_state()
+        self._agreed_count = module_count if agrees else 0
+        return error
 
     def compare_libraries(self) -> None:
         """Write a warning to the job's log for each imported library whose version differs from the program's."""

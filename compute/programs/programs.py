@@ -57,7 +57,6 @@ class Programs:
     """
 
     def __init__(self) -> None:
-        self._last_agreement: object = None  # the circumstances of the latest comparison, if it has found no difference
         self.entered: Entered | None = None
         self.lost_files: LostFiles | None = None  # This is set if the bundle had to be unpacked.
         self.output_guard: OutputGuard | None = None  # This is set if a program has files open for writing.
@@ -138,26 +137,19 @@ class Programs:
 
         return ProgramStates()
 
-    def compare_state(self) -> InvalidArgument | None:
-        """Compare the values that the running call can reach with the program's, and return the error if they differ.
+    def compare_state(self) -> tuple[bool, InvalidArgument | None]:
+        """Compare the values that the running call can reach with the program's.
 
-        Where a difference does not fail the call, only warn.
+        Return whether they agree, and the error if a difference fails the call. Other differences cause a warning.
         """
         running = running_call()
-        if running is None or not running.origin.pool_directory:
-            return None
+        has_taken_all = self.failures == {}
+        if has_taken_all or running is None or not running.origin.pool_directory:
+            return True, None
         header = running.headers.get(STATE)
         if type(header) is not str:
-            return None
-
-        # Skip the comparison if the last one agreed in the same circumstances. Only an import can add values to it.
-        circumstances = header, len(sys.modules), self.entered
-        if circumstances == self._last_agreement and not self.failures:
-            return None
-
-        agrees, error = self._states.check(running, header, partial(self._fetch, running), self.entered is not None)
-        self._last_agreement = circumstances if agrees else None
-        return error
+            return True, None
+        return self._states.check(running, header, partial(self._fetch, running), self.entered is not None)
 
     def watch_draws(self, running: Running | None, function: Any) -> Callable[[], list[tuple[str, int]]]:
         """Call `ProgramStates.watch_draws` if this worker gets the values of its program."""
