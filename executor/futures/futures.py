@@ -16,10 +16,11 @@ from ...client.jobs.outcomes import JobOutcome, Unpacker
 from ...client.messages.receipt import Receipt
 from ...common.moved import keep_stored_names
 from .call import Call, KnownJob, Reader, Sample
+from .light_future import LightFuture
 from .loading import Unloaded
 
 
-class JobFuture(Handle, Future[Any]):
+class JobFuture(Handle, LightFuture):
     """A `concurrent.futures.Future` for the result of a job. `Executor.submit` returns one.
 
     It works with `concurrent.futures.wait` and `concurrent.futures.as_completed`, and it can be an argument of another
