@@ -305,11 +305,12 @@ class CallMaker:
         """
         options = self.options
         initializer_roots = self._initializer_findings.roots if self._initializer_findings else {}
-        # With an initializer, the user has said how workers are configured. A call by name may run in the pool's own
-        # modules, whose configuration is unknown here, and such a pool accepts no initializer.
-        may_refuse = options.is_pickled and options.initializer is None
         check_configuration(
-            [*roots.values(), *initializer_roots.values()], self._wishes.sends_state, may_refuse, options.recipient
+            [*roots.values(), *initializer_roots.values()],
+            self._wishes.sends_state,
+            may_refuse=options.initializer is None,  # With one, the user has said how workers are configured.
+            recipient=options.recipient,
+            is_by_name=not options.is_pickled,
         )
 
         if self._checked_search != self.state.search_count:

@@ -20,6 +20,7 @@ before it is sent.
 | `packing` | pickles one value, without the parts that a worker has itself |
 | `sending` | keeps the description of the state up to date, and stores it where workers find it |
 | `receiving`, `merging` | compare the description with a worker's values, and update these in place |
+| `steady_parts` | finds what counts in place of a global that varies between processes |
 | `pool_values`, `comparing` | choose the values that a shared pool compares, and compare them there |
 | `output_files` | keeps a worker's imports from emptying the program's output files |
 """

@@ -113,7 +113,7 @@ class Comparison:
         if self._is_equal(key, digest, homes):
             return
 
-        name = ".".join(key)
+        name = ".".join(key).replace(".[", "[")
         demand = self._demands.get(key)
         if demand is None or demand.is_set_by_script:
             self._record_difference(key, name)

@@ -18,6 +18,7 @@ from ..code.constants import ATOMS
 from ..code.keys import CACHE, Key, value_at
 from ..code.script import split_dotted_name
 from ..code.variables import VOLATILE
+from .reach import _MOMENT_FUNCTIONS, _PROCESS_FUNCTIONS
 
 _PLACEHOLDERS: Final[dict[str, object]] = {"None": None, "{}": {}, "[]": [], "set()": set()}  # by their source
 
@@ -28,14 +29,38 @@ class _Origin(Flag):
     ENVIRONMENT = auto()  # all variables at once, as in `dict(os.environ)`
     SET = auto()  # the items of a set, in their order
     CHANCE = auto()  # the name of the program, or a position in a set
+    PROCESS = auto()  # the process or the moment, such as a pid or the time
 
 
 _NO_ORIGIN: Final = _Origin(0)
+_VARYING: Final = _Origin.PROCESS | _Origin.POOL_VARIABLE | _Origin.CHANCE
+
+
+class VaryingCode:
+    """Tells which expressions and globals in the user's modules are meant to differ between processes."""
+
+    def __init__(self) -> None:
+        self._origins = _trace_origins()
+
+    def varies(self, module: str, expression: ast.expr) -> bool:
+        return bool(_VARYING & _find_origin(module, expression, self._origins))
+
+    def has_varying_origin(self, key: Key) -> bool:
+        return bool(_VARYING & self._origins.get(key[:2], _NO_ORIGIN))
+
+
+def is_varying_call(node: ast.AST) -> bool:
+    """Return whether a node calls a function whose result depends on the process or on the moment."""
+    match node:
+        case ast.Call(func=ast.Name(id=name) | ast.Attribute(attr=name)):
+            return bool(_PROCESS_FUNCTIONS.fullmatch(name) or _MOMENT_FUNCTIONS.fullmatch(name))
+    return False
 
 
 def is_pool_value(key: Key) -> bool:
     """Return whether a global is a single value that comes only from variables that the pool sets."""
-    return _trace_origins().get(key[:2]) == _Origin.POOL_VARIABLE and _is_single(value_at(key))
+    origin = _trace_origins().get(key[:2], _NO_ORIGIN) & ~_Origin.PROCESS
+    return origin == _Origin.POOL_VARIABLE and _is_single(value_at(key))
 
 
 def may_differ_by_chance(key: Key) -> bool:
@@ -51,15 +76,20 @@ def find_placeholders(key: Key) -> list[object]:
     A pool's hooks and its earlier calls may have filled such a global.
     """
     module, name, *attributes = key
-    source = sources_of({module: sys.modules[module]}).get(module)
-    if source is None or attributes:
+    if attributes:
         return []
 
-    match [statement for statement in _parse(source.text) if name in _list_defined_names(statement)]:
+    match [statement for statement in parse_module(module) if name in _list_defined_names(statement)]:
         case [ast.Assign(value=ast.expr() as value) | ast.AnnAssign(value=ast.expr() as value)]:
             if (text := ast.unparse(value)) in _PLACEHOLDERS:
                 return [_PLACEHOLDERS[text]]
     return []
+
+
+def parse_module(module: str) -> list[ast.stmt]:
+    """Return the statements of an imported module, or an empty list if its source cannot be read."""
+    source = sources_of({module: sys.modules[module]}).get(module)
+    return _parse(source.text) if source else []
 
 
 @lru_cache(maxsize=1_000)
@@ -111,6 +141,8 @@ def _find_origin(module: str, code: ast.AST, origins: dict[Key, _Origin]) -> _Or
     """Return the origins of a statement or an expression, given those of the globals that are defined before it."""
     nodes = [*ast.walk(code)]
     origin = _find_variable_origin(nodes)
+    if any(map(is_varying_call, nodes)):
+        origin |= _Origin.PROCESS
     for node in nodes:
         match node:
             case ast.Set() | ast.SetComp() | ast.Call(func=ast.Name(id="set" | "frozenset")):

@@ -46,12 +46,14 @@ from ..objects.contents import (
     is_importable,
     is_own_module,
 )
+from ..objects.digests import combine_digests
 from .comparing import SHORT_DIGEST_BYTES, Demand, make_demand
 from .libraries import CALL, SETTING, VALUE, Change, is_covered, list_changes
 from .ranks import find_rank_keys, find_script_changes, is_of_rank, surroundings_of_ranks
 from .reach import Reach, assignments_in, reach_of, uses_of
 from .seeds import digest_of_generators, may_seed_own_generators, seeds_of_program
 from .settings import NOT_REPEATED, SETTINGS, current_settings
+from .steady_parts import find_steady_parts, varies
 
 # A full search is repeated for this many calls after each new function and after each change that only such a search
 # has found. Later it is repeated only after `SEARCH_PAUSE_FACTOR` times its own duration.
@@ -182,8 +184,11 @@ class StateSender:
                 if change.counts_for(libraries):
                     parts[_format_label(change, contents)] = contents.result
         for key, contents in reach.values.items():
-            if not _varies(key):
-                parts[f"the value of {'.'.join(key[1:])} in {key[0]}"] = contents.result
+            label = f"the value of {'.'.join(key[1:])} in {key[0]}"
+            if not varies(key):
+                parts[label] = contents.result
+            elif steady_parts := _read_steady_parts([key], reach, _find_assigned_keys()):
+                parts[label] = combine_digests("steady", [part.result for part in steady_parts.values()])
 
         # Add the code that can affect a call although no function names it: plugins and subclasses.
         if self._is_sent:
@@ -326,13 +331,14 @@ class StateSender:
         """
         self._warn_of_command_line(reach)
 
-        keys = _select_compared_keys(reach, assigned)
-        value_digests = [[key, reach.values[key].result[:SHORT_DIGEST_BYTES]] for key in keys]
-        value_demands = self._make_demands(keys, reach, assigned)
+        unwritten_keys = [key for key in reach.values if is_own_module(key[0]) and key[-1] not in reach.written]
+        values = _read_steady_parts(unwritten_keys, reach, assigned)
+        value_digests = [[key, contents.result[:SHORT_DIGEST_BYTES]] for key, contents in values.items()]
+        value_demands = self._make_demands(values, reach, assigned)
         change_digests, change_demands = self._digest_changes(reach)
 
         # An MPI rank does not compare the values that depend on the rank. Each entry is a pair (key, is_certain).
-        rank_keys = [(key, True) for key in keys if key not in assigned and is_of_rank(key)]
+        rank_keys = [(key, True) for key in values if key not in assigned and (is_of_rank(key) or is_of_rank(key[:2]))]
 
         digests = value_digests + change_digests
         if not digests:
@@ -381,16 +387,15 @@ class StateSender:
                     demands.append((key_or_name, Demand()))
         return digests, demands
 
-    def _make_demands(self, keys: list[Key], reach: Reach, assigned: set[Key]) -> list[tuple[Key, Demand]]:
-        """Return each of these keys of the user's values with its demand, by which a pool judges a difference."""
+    def _make_demands(self, values: dict[Key, Contents], reach: Reach, assigned: set[Key]) -> list[tuple[Key, Demand]]:
+        """Return the key of each of these values of the user's with its demand, by which a pool judges a difference."""
         script_keys = {*assigned, *(key for key, _ in setter_calls())}
         homes = homes_in(reach.modules)
 
         # A demand needs a second digest of its value, so keep the demands of unchanged values.
         old_demands = self._demands
         self._demands = {}
-        for key in keys:
-            contents = reach.values[key]
+        for key, contents in values.items():
             is_set = _has_part_in(key, script_keys)
             version = key, contents.result, is_set
             self._demands[version] = old_demands.get(version) or make_demand(key, contents, homes, is_set)
@@ -576,14 +581,22 @@ def _find_assigned_keys() -> set[Key]:
     return keys
 
 
-def _select_compared_keys(reach: Reach, assigned: set[Key]) -> list[Key]:
-    """Return the keys of the user's values that a shared pool compares with its own.
+def _read_steady_parts(keys: list[Key], reach: Reach, assigned: set[Key]) -> dict[Key, Contents]:
+    """Return these reached values by their keys, but only the steady parts of those that vary between processes.
 
-    The values that the calls write are left out. So are those that vary between processes or runs, unless the script
-    has `assigned` them.
+    Whatever the script has `assigned` is steady. A further global that the calls write is left out.
     """
-    unwritten_keys = [key for key in reach.values if is_own_module(key[0]) and key[-1] not in reach.written]
-    return [key for key in unwritten_keys if key in assigned or not _varies(key)]
+    part_keys: list[Key] = []
+    for key in keys:
+        steady_keys = find_steady_parts(key)
+        if key in assigned or key in steady_keys:
+            part_keys.append(key)
+        else:
+            part_keys += sorted(part for part in steady_keys if part[:2] == key or part[1] not in reach.written)
+            part_keys += sorted(part for part in assigned if part[:2] == key and CALLED not in part)
+
+    homes = homes_in(reach.modules)
+    return {key: reach.values.get(key) or Contents(key, value_at(key), homes) for key in part_keys}
 
 
 def _has_part_in(key: Key, keys: Iterable[Key]) -> bool:
@@ -602,12 +615,6 @@ def _is_demanded(change: Change, libraries: set[str], configured: set[str]) -> b
     # Without a known default, a difference may come from another version of the library.
     is_set_by_program = setting.default is not None or change.package in configured
     return setting.affects_numbers and is_set_by_program
-
-
-def _varies(key: Key) -> bool:
-    """Return whether a value differs between processes or runs, unless the script sets it."""
-    assignments = assignments_in(key[0])
-    return key[1] in assignments.of_process | assignments.of_moment
 
 
 def _list_imports(reach: Reach) -> set[str]:

@@ -16,14 +16,16 @@ from typing import Any, Final, NamedTuple
 
 from ...common.errors import InvalidArgument
 from ...common.warnings import warn
+from ...sources.modules import collect_reachable
 from ..code.constants import ATOMS
 from ..code.executed_calls import ExecutedCall, list_executed_calls
 from ..code.facts import SETTER
 from ..code.keys import CALLED, Key, value_at
-from ..code.script import split_dotted_name
+from ..code.script import split_dotted_name, top_level
 from ..code.statements import arguments_of, key_of, setter_calls
 from ..objects.contents import Contents, is_own_module
 from .libraries import MAY_COMPUTE, find_library_setters, is_covered
+from .pool_values import parse_module
 from .reach import Reach
 from .settings import NOT_REPEATED, SETTINGS
 
@@ -69,12 +71,15 @@ class _Statement(NamedTuple):
         return f"the call of {ast.unparse(self.call.node.func)} in line {self.call.node.lineno}"
 
 
-def check_configuration(roots: Iterable[Any], sends_state: bool, may_refuse: bool, recipient: str) -> None:
+def check_configuration(
+    roots: Iterable[Any], sends_state: bool, may_refuse: bool, recipient: str, is_by_name: bool = False
+) -> None:
     """Raise InvalidArgument or warn if the workers would run a call without something that the script has configured.
 
     `roots` are the functions, classes, modules and keys that the call and the initializer use. Workers repeat the
     simple setters of the top level only with `sends_state`. Without `may_refuse`, setters only get a warning too.
-    `recipient` names what takes the argument `initializer`.
+    `recipient` names what takes the argument `initializer`. A call that `is_by_name` has no initializer, so its
+    modules have to make the setter calls.
     """
     statements = [*_find_statements(sends_state)]
     if not statements:
@@ -88,10 +93,13 @@ def check_configuration(roots: Iterable[Any], sends_state: bool, may_refuse: boo
     statements = [statement for statement in statements if used_names.isdisjoint(statement.names)]
 
     refused = [statement for statement in statements if statement.is_setter and statement.package in libraries]
+    if refused and is_by_name:  # The warning remains, because a module may call a setter with other arguments.
+        import_names = _find_names_run_on_import(reach.modules)
+        refused = [statement for statement in refused if statement.key[-1] not in import_names]
     if refused and may_refuse:
         raise InvalidArgument(
             f"the submitted function uses {refused[0].package}, but the workers do not repeat {refused[0].description}",
-            _format_remedy(refused, recipient),
+            _format_remedy(refused, recipient, is_by_name),
         )
 
     for statement in statements:
@@ -107,16 +115,41 @@ def check_configuration(roots: Iterable[Any], sends_state: bool, may_refuse: boo
             )
 
 
-def _format_remedy(statements: list[_Statement], recipient: str) -> str:
+def _find_names_run_on_import(modules: list[str]) -> set[str]:
+    """Return the names in the code that may run when a pool starts with these modules and with those that they import.
+
+    That is their top level, what it calls, and the decorated functions, which may be hooks of the pool.
+    """
+    names = set[str]()
+    functions = []
+    for module in filter(is_own_module, collect_reachable({}, modules)):
+        statements = [node for node in parse_module(module) if not _is_main_guard(node)]
+        calls = (node for node in top_level(ast.Module(statements, [])) if isinstance(node, ast.Call))
+        called = [split_dotted_name(call.func) for call in calls]
+        decorated = [(node.name,) for node in statements if isinstance(node, ast.FunctionDef) and node.decorator_list]
+        names.update(name for steps in called for name in steps)
+        functions += [value_at((module, *steps)) for steps in (*called, *decorated) if steps]
+    code = [item for function in functions if callable(function) for item in _list_code(function)]
+    return names | Reach(code, homes=(), is_rough=True).names
+
+
+def _is_main_guard(node: ast.stmt) -> bool:
+    return isinstance(node, ast.If) and ast.unparse(node.test) == "__name__ == '__main__'" and not node.orelse
+
+
+def _format_remedy(statements: list[_Statement], recipient: str, is_by_name: bool) -> str:
     """Return what to write instead. The example has all statements, because any initializer ends the refusal."""
     calls = dict.fromkeys(statement.source for statement in statements if not statement.call.is_context)
     contexts = dict.fromkeys(statement.source for statement in statements if statement.call.is_context)
     remedies = []
-    if calls:
+    if calls and is_by_name:
+        remedies.append(f"move `{'; '.join(calls)}` to the top of the function's module, and restart the pool")
+    elif calls:
         remedies.append(f"write `def configure(): {'; '.join(calls)}`, and pass initializer=configure to {recipient}")
     if contexts:
         remedies.append(f"write `with {', '.join(contexts)}:` inside the submitted function")
-    return "; ".join([*remedies, "if the calls do not need it, pass initializer=lambda: None"])
+    exemption = "bundle=False" if is_by_name else "initializer=lambda: None"
+    return "; ".join([*remedies, f"if the calls do not need it, pass {exemption}"])
 
 
 def _find_statements(sends_state: bool) -> Iterator[_Statement]:

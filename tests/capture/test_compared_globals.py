@@ -1,20 +1,19 @@
 """A shared pool accepts its own values, warns of those that may differ by chance, and refuses all others."""
 
+import os
 import sys
 import tempfile
 from importlib.util import module_from_spec, spec_from_file_location
 
-import msgpack
 import pytest
 
-from penstock.capture.code.keys import value_at
-from penstock.capture.objects.contents import Contents, homes_in
-from penstock.capture.state import comparing, pool_values
+from penstock.capture.state import comparing, pool_values, reach, sending, steady_parts
 from penstock.capture.state.receiving import read_description
+from penstock.capture.state.sending import StateSender
 
 KEY = "compared", "X"
-IMPORTS = "import os, sys, tempfile\nfrom pathlib import Path\n"
-BASE = "THREADS = int(os.environ['OMP_NUM_THREADS'])"
+IMPORTS = "import os, sys, tempfile, time\nfrom pathlib import Path\n"
+BASE = "THREADS = int(os.environ['OMP_NUM_THREADS'])\nSTARTED = time.time()\nRATE = os.environ['RATE']"
 RATE = "int(os.environ.get('RATE', 1))"
 
 
@@ -23,6 +22,8 @@ def judge(tmp_path, monkeypatch):
     """Return a function that runs a module as a program and as a pool, and returns the verdict on its global `X`."""
     names = "compared_base", "compared"
     monkeypatch.setattr(comparing, "_matched", set())
+    for cached in reach._read_assignments, steady_parts._find_partly_varying, steady_parts._search:
+        cached.cache_clear()  # A new module may get the id of an earlier one.
     monkeypatch.setattr(pool_values, "find_user_modules", lambda: {name: sys.modules[name] for name in names})
 
     def enter(side, root, working, source, **variables):
@@ -42,15 +43,12 @@ def judge(tmp_path, monkeypatch):
 
     def judge(source, pool_source=None, is_set_by_script=False):
         enter("program", "program/project", "program/project", source, RATE="3", OMP_NUM_THREADS="8")
-        homes = homes_in(["compared"])
-        contents = Contents(KEY, value_at(KEY), homes)
-        description = {
-            "digests": [(KEY, contents.result[: comparing.SHORT_DIGEST_BYTES])],
-            "demands": [(KEY, comparing.make_demand(KEY, contents, homes, is_set_by_script))],
-            "modules": ["compared"],
-        }
+        monkeypatch.setattr(sending, "_find_assigned_keys", lambda: {KEY} if is_set_by_script else set())
+        stored = []
+        StateSender(lambda data: stored.append(data) or "hash", is_sent=False, inherited=None).update({KEY: KEY})
+        description = read_description(stored[-1]) if stored else {}
         enter("pool", "srv/code", "var/run", pool_source or source, RATE="1", OMP_NUM_THREADS="1")
-        comparison = comparing.Comparison(read_description(msgpack.packb(description)), may_see_libraries=False)
+        comparison = comparing.Comparison(description, may_see_libraries=False)
         comparison.advance()
         if comparison.differing:
             return "refused"
@@ -102,7 +100,7 @@ def test_a_setting_is_not_excused_by_its_neighbours(judge, source):
         "X = {'out': Path('../out').resolve(), 'data': Path(__file__).parent / 'data'}",
         f"X = {RATE} * int(os.environ['OMP_NUM_THREADS'])",
         "X = {'threads': os.environ['OMP_NUM_THREADS']}",
-        "S = {'threads': os.environ['OMP_NUM_THREADS'], 'seed': os.getcwd()[-1]}\nX = S['seed']",
+        "S = {'threads': os.environ['OMP_NUM_THREADS'], 'seed': os.environ['RATE']}\nX = S['seed']",
     ],
 )
 def test_what_may_differ_by_chance_is_doubtful(judge, source):
@@ -124,6 +122,58 @@ def test_another_order_is_doubtful(judge, source):
     assert judge(source.replace("ITEMS", "'ab'"), source.replace("ITEMS", "'ba'")) == "doubtful"
 
 
+SETTINGS = """
+import dataclasses
+@dataclasses.dataclass
+class Settings:
+    started: float
+    rate: int
+    def __post_init__(self): self.deadline = self.started + 60
+"""
+PARTLY_VARYING = [
+    "X = {'out': Path.cwd(), 'rate': SETTING}",
+    "X = {'process': time.perf_counter(), 'rate': SETTING}",
+    "X = dict(run={'started': time.time(), 'rate': SETTING})",
+    "X = [time.time(), SETTING]",
+    SETTINGS + "X = Settings(started=time.time(), rate=SETTING)",
+    SETTINGS + "X = Settings(time.time(), SETTING)",
+    "LIMIT = SETTING\nX = time.time() + LIMIT",
+    "DEFAULTS = {'rate': SETTING}\nX = {**DEFAULTS, 'out': os.getcwd()}",
+    "S = {'out': Path.cwd(), 'rate': SETTING}\nX = S['rate']",
+    "S = {'out': Path.cwd(), 'rate': SETTING}\nX = S.get('rate')",
+    "X = {'out': Path.cwd()}\nX['rate'] = SETTING",
+    "X = dict(rate=SETTING)\nX['started'] = time.time()",
+    "def stamp(): return time.time()\nX = [Path.cwd(), stamp(), SETTING]",
+    "import compared_base as base\nX = [Path.cwd(), base.STARTED, SETTING]",
+    "from compared_base import STARTED\nX = [Path.cwd(), STARTED, Path.home(), SETTING]",
+]
+
+
+@pytest.mark.parametrize("source", PARTLY_VARYING)
+def test_a_setting_beside_a_varying_part_is_refused(judge, source):
+    assert judge(source.replace("SETTING", RATE)) == "refused"
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        *(source.replace("SETTING", "2") for source in PARTLY_VARYING),
+        "X = time.time()",
+        "X = None\nif True: X = time.time()",
+        "X = {'started': None, 'out': Path.cwd()}\nX['started'] = time.time()",
+        "X = {'out': Path.cwd(), 'threads': os.environ['OMP_NUM_THREADS']}",
+        "from sys import argv\nX = f'{argv[0]}-{time.time()}'",
+        f"S = {{'out': Path.cwd(), 'rate': {RATE}}}\nX = S['out']",
+    ],
+)
+def test_varying_parts_alone_are_accepted(judge, source):
+    assert judge(source) == "accepted"
+
+
+def test_a_varying_value_counts_by_the_settings_of_other_modules(judge):
+    assert judge("import compared_base as base\nX = f'{base.RATE}-{time.time()}'") == "refused"
+
+
 def test_other_positions_in_a_set_are_doubtful(judge):
     source = "WORDS = list({{{}}})\nX = {{word: n for n, word in enumerate(WORDS)}}"
     assert judge(source.format("0, 8"), source.format("8, 0")) == "doubtful"
@@ -131,3 +181,21 @@ def test_other_positions_in_a_set_are_doubtful(judge):
 
 def test_an_order_that_the_script_has_set_is_refused(judge):
     assert judge("X = ['a', 'b']", "X = ['b', 'a']", is_set_by_script=True) == "refused"
+
+
+@pytest.mark.slow
+def test_a_study_notices_a_setting_beside_a_varying_part(same):
+    files = {"config.py": f"{IMPORTS}X = {{'started': time.time(), 'rate': {RATE}}}"}
+    script = """
+        import config
+        def work():
+            from config import X
+            return X["rate"]
+        with Pool() as pool:
+            print(pool.submit(work).result())
+    """
+    runs = []
+    for rate in "223":
+        same.environment = {**os.environ, "RATE": rate}
+        runs.append(same.run("study", script, files))
+    assert [(run.stdout, run.computed) for run in runs] == [("2\n", 1), ("2\n", 0), ("3\n", 1)]

@@ -19,9 +19,9 @@ import sys, types
 from penstock import InvalidArgument
 from penstock.capture.state.unrepeated import check_configuration
 
-def check(function):
+def check(function, **options):
     try:
-        check_configuration([function], sends_state=True, may_refuse=True, recipient="the executor")
+        check_configuration([function], sends_state=True, may_refuse=True, recipient="the executor", **options)
         print("accepted")
     except InvalidArgument as error:
         print(error)
@@ -268,10 +268,46 @@ def test_a_shared_pool_and_joblib_refuse_with_remedies_that_work(desk):
             except penstock.InvalidArgument as error:
                 print(error.hint.partition(";")[0])
             print(run(initializer=configure) == run(state=True) == work(6))
-
-        with penstock.Executor(queue=QUEUE) as executor:
-            executor.submit(work, 6).result()
     """
     done = desk.run(sys.executable, desk.write("script.py", script))
     assert done.stdout.splitlines() == [REMEDY + "the executor", "True", REMEDY + "joblib.parallel_config", "True"]
-    assert done.stderr.count("the workers do not repeat the call of calendar.setfirstweekday") == 1
+
+
+def test_a_call_by_name_is_refused_unless_its_modules_call_the_setter_on_import(tmp_path):
+    setup = "def setup(): calendar.setfirstweekday(6)\n"
+    accepted = [
+        "calendar.setfirstweekday(6)",
+        setup + "setup()",
+        "import config\nconfig.setup()",
+        "import weeks_0",
+        "import penstock\n@penstock.around_worker\ndef hook():\n calendar.setfirstweekday(6)\n yield",
+    ]
+    refused = ["", setup, "import config", setup + "if __name__ == '__main__': setup()"]
+    modules = {f"weeks_{index}": WORK + text for index, text in enumerate(accepted + refused)}
+    write_files(tmp_path, {f"{name}.py": text for name, text in modules.items()})
+    programs = [[CONFIGURED, f"import {name}\ncheck({name}.work, is_by_name=True)"] for name in modules]
+    verdicts = [verdict.partition(",")[0] for verdict in check_all(tmp_path, programs)]
+    assert verdicts == ["accepted"] * len(accepted) + ["the submitted function uses calendar"] * len(refused)
+
+
+@pytest.mark.long
+def test_the_remedies_for_a_call_by_name_work(desk):
+    setter = "calendar.setfirstweekday(calendar.SUNDAY)"
+    desk.write("weeks.py", WORK)
+    desk.write("sundays.py", WORK + setter)
+    desk.pool("--allow", "weeks", "--allow", "sundays")
+    script = f"""
+        import calendar, penstock, sundays, weeks
+        {setter}
+        for module, options in (weeks, {{}}), (sundays, {{}}), (weeks, {{"bundle": False}}):
+            with penstock.Executor(queue=QUEUE, **options) as executor:
+                try:
+                    print(executor.submit(module.work, 6).result())
+                except penstock.InvalidArgument as error:
+                    print(error.hint)
+    """
+    hint, moved, unchecked = desk.run(sys.executable, desk.write("script.py", script)).stdout.splitlines()
+    assert hint.startswith(f"move `{setter}` to the top of the function's module")
+    assert hint.endswith("pass bundle=False")
+    assert moved == "6"
+    assert unchecked.isdigit()
