@@ -1022,7 +1022,13 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
         return self._run(operations.demand(queues), consistency)
 
     def retry_dead(
-        self, queue: str, limit: int | None = None, *, fresh: bool = False, once: str | None = None
+        self,
+        queue: str,
+        limit: int | None = None,
+        *,
+        fresh: bool = False,
+        keep_steps: bool = False,
+        once: str | None = None,
     ) -> JobArray:
         """Submit the dead jobs of a queue again, and return the new jobs.
 
@@ -1030,14 +1036,17 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
             queue: The name of the queue.
             limit: The maximum number of jobs, oldest first. `None` retries all of them.
             fresh: If true, the new jobs do not inherit the saved steps and values of the dead jobs.
+            keep_steps: If true, they inherit them even if the result of a parent has changed.
             once: An idempotency key of up to 90 characters. If the same user repeats the call with this key within 24
                 hours, nothing is submitted, and the first result is returned.
 
         Raises:
+            InvalidArgument: The saved steps of a job may come from another input, as `Job.retry` explains. The jobs are
+                checked and retried 2,000 at a time, so earlier parts stay retried.
             NotFound: The queue does not exist.
             QueueFull: The queue has reached a limit.
         """
-        return self._run(self._retry_dead(queue, limit, fresh, once))
+        return self._run(self._retry_dead(queue, limit, fresh, keep_steps, once))
 
     def as_completed(self, jobs: Iterable[Job], timeout: Duration | None = None) -> Completed:
         """Return an iterator that yields each job as soon as it has finished.

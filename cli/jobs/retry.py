@@ -1,6 +1,6 @@
 """`penstock job retry`, which submits finished jobs again."""
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 import click
 
@@ -14,6 +14,8 @@ from .search import choose_search_queue, explain_empty_search, ids_or_queue, tim
 if TYPE_CHECKING:
     from ...client import Client, JobArray
 
+CHOICES: Final = "--fresh", "--keep-steps"
+
 
 @click.command(cls=Command)
 @ids_or_queue
@@ -25,6 +27,9 @@ if TYPE_CHECKING:
 @click.option("--limit", type=click.IntRange(min=1), help="With --all, retry at most this many jobs, oldest first.")
 @click.option(
     "--fresh", is_flag=True, help="Start from scratch, discarding the steps and state that the dead jobs saved."
+)
+@click.option(
+    "--keep-steps", is_flag=True, help="Keep the saved steps and state, even if a parent's result has changed."
 )
 @click.option("--cores", type=click.IntRange(min=1), help="Cores that the new jobs need per rank.")
 @click.option("--memory", metavar="SIZE", help="Memory that the new jobs need per rank, such as 4GiB.")
@@ -38,6 +43,7 @@ def retry(
     status: str | None,
     limit: int | None,
     fresh: bool,
+    keep_steps: bool,
     **wanted: Any,
 ) -> int:
     """Submit dead or other finished jobs again, as new jobs.
@@ -48,6 +54,9 @@ def retry(
 
     For a job that was cancelled because an earlier stage has failed, this repairs the pipeline: the dead jobs that it
     needs run again, followed by the jobs that were cancelled because of them.
+
+    A dead job keeps its saved steps and state, and takes the latest retries of its parents. If it has saved any, and a
+    parent in its arguments may now have another result, the retry is refused until you give --fresh or --keep-steps.
 
     A job that is done or cancelled can run again if its arguments are within the queue's --max-kept-arguments. It
     starts without saved steps, and waits for the latest retries of its parents. A job that brought its own code, such
@@ -62,6 +71,7 @@ def retry(
       penstock job retry forecast --status done,cancelled --task backtest
     """
     from ...client.jobs.reruns import pack_changes, parse_statuses  # Imported late to keep startup fast.
+    from ...client.jobs.saved_steps import spell_choices
 
     # `needs` are the new resource needs, and what remains in `wanted` are the search filters.
     needs = {name: wanted.pop(name) for name in ("cores", "memory", "time_limit")}
@@ -78,18 +88,20 @@ def retry(
     with options.connect() as client:
         # `queue` is None if the user gave job ids.
         if queue is not None:
-            if is_all and is_default_retry:
-                retried = client.retry_dead(queue, limit=limit, fresh=fresh)
-            else:
-                retried = _find_jobs(client, queue, statuses, limit, wanted).retry(
-                    fresh=fresh, status=statuses, **needs
-                )
+            with spell_choices(*CHOICES):
+                if is_all and is_default_retry:
+                    retried = client.retry_dead(queue, limit=limit, fresh=fresh, keep_steps=keep_steps)
+                else:
+                    retried = _find_jobs(client, queue, statuses, limit, wanted).retry(
+                        fresh=fresh, keep_steps=keep_steps, status=statuses, **needs
+                    )
             row = {"queue": queue, "retried": len(retried), "retried_as": retried.id or None}
             output.print_item(row | times_of(wanted), options.json)
             if not retried:
                 explain_empty_search(client, queue, options.json)
             return OK
 
+        @spell_choices(*CHOICES)
         def retry_one(id: str) -> dict[str, Any]:
             """Retry the job or the array `id`, and return its output row.
 
@@ -97,8 +109,8 @@ def retry(
             """
             jobs = client.job_array(id)
             if len(jobs) == 1 and is_default_retry:
-                return {"id": id, "retried_as": jobs.latest()[0].retry(fresh=fresh).id}
-            retried = jobs.retry(fresh=fresh, status=statuses, **needs)
+                return {"id": id, "retried_as": jobs.latest()[0].retry(fresh=fresh, keep_steps=keep_steps).id}
+            retried = jobs.retry(fresh=fresh, keep_steps=keep_steps, status=statuses, **needs)
             if not retried and len(jobs) == 1:
                 job = jobs.latest()[0]
                 hint = "give its status with --status, once it is dead, done or cancelled"

@@ -39,8 +39,8 @@ class AsyncJob[T = Any](AsyncTiedMethods, BaseJob):
         return value
 
     @copy_docstring(Job.retry)
-    async def retry(self, *, fresh: bool = False, once: str | None = None) -> AsyncJob[T]:
-        return await self._run(self._retry(fresh, once))
+    async def retry(self, *, fresh: bool = False, keep_steps: bool = False, once: str | None = None) -> AsyncJob[T]:
+        return await self._run(self._retry(fresh, keep_steps, once))
 
     @copy_docstring(Job.run_here)
     async def run_here(self, *, current: bool = False, trust: bool = False, tasks: str | None = None) -> T:
@@ -100,12 +100,13 @@ class AsyncJobArray(AsyncTiedMethods, BaseJobArray[AsyncJob]):
         self,
         *,
         fresh: bool = False,
+        keep_steps: bool = False,
         status: str | Iterable[str] = "dead",
         cores: int | None = None,
         memory: int | str | None = None,
         time_limit: Duration | None = None,
     ) -> AsyncJobArray:
-        return await self._run(self._retry(fresh, status, cores, memory, time_limit))
+        return await self._run(self._retry(fresh, keep_steps, status, cores, memory, time_limit))
 
     @copy_docstring(JobArray.latest)
     async def latest(self) -> AsyncJobArray:

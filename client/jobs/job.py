@@ -118,15 +118,17 @@ class BaseJob(Handle):
     def _cancel(self) -> Steps[str]:
         return str((yield Request("job_cancel", self._job_args)).body["status"])
 
-    def _retry(self, fresh: bool, once: str | None = None) -> Steps[Self]:
+    def _retry(self, fresh: bool, keep_steps: bool, once: str | None = None) -> Steps[Self]:
         """Retry the job, and return the handle of the new job. `Job.retry` describes the arguments."""
         from .repairs import is_stalled, plan_repair  # imported here because few programs need it
         from .retries import check_key, finish_retry, retry_part
+        from .saved_steps import check_saved_steps, must_check_steps
 
         once = check_key(once)
+        checks_steps = must_check_steps(fresh, keep_steps)
         try:
             # Retry a dead job. The result is a list of (first offset, count), here with the one new job.
-            retry_reply = yield from retry_part("job_retry", self._job_args, fresh, once)
+            retry_reply = yield from retry_part("job_retry", self._job_args, fresh, once, checks_steps=checks_steps)
             ((offset, _),) = yield from finish_retry(self.queue, retry_reply)
         except InvalidArgument, NotFound:
             # The broker retries only dead jobs. A *stalled* job, which a failed parent has cancelled, needs a repair of
@@ -138,6 +140,8 @@ class BaseJob(Handle):
                 offset = parse_id(info["retried_as"])[1]  # An id is parsed into (queue, offset).
             else:
                 repair = yield from plan_repair(self.queue, [self.offset])
+                if checks_steps:
+                    yield from check_saved_steps(repair.with_steps)
                 ((offset, _),) = yield from repair.run({"fresh": bool(fresh)})
 
         new_job = type(self)(self._connection, self._ref, offset, self.cursor)
@@ -320,23 +324,27 @@ class Job[T = Any](TiedMethods, BaseJob):
         """
         return self._run(operations.command("job_forget", **self._job_args))
 
-    def retry(self, *, fresh: bool = False, once: str | None = None) -> Job[T]:
+    def retry(self, *, fresh: bool = False, keep_steps: bool = False, once: str | None = None) -> Job[T]:
         """Submit a dead job again, and return the new job. The old job stays dead.
 
         For a job that was cancelled because an earlier stage has failed, this repairs the pipeline. It retries the dead
         jobs that this job needs, the jobs that were cancelled because of them, and this job.
 
+        The new job takes the latest retries of its parents, and inherits the saved steps and values. If it has any, and
+        a parent in its arguments may now have another result, you must choose `fresh` or `keep_steps`.
+
         Args:
             fresh: If true, the new job does not inherit the saved steps and values, and gets new step ids.
+            keep_steps: If true, the new job inherits them even if the result of a parent has changed.
             once: An idempotency key of up to 90 characters. If the same user repeats the call with this key within 24
                 hours, the same new job is returned.
 
         Raises:
             InvalidArgument: The job is neither dead nor cancelled by a parent, or it needs a job that was cancelled by
-                hand or has expired. Nothing is retried.
+                hand or has expired, or saved steps may come from another input. Nothing is retried.
             PermissionDenied: You may not retry one of the jobs. Nothing is retried.
         """
-        return self._run(self._retry(fresh, once))
+        return self._run(self._retry(fresh, keep_steps, once))
 
     def run_here(self, *, current: bool = False, trust: bool = False, tasks: str | None = None) -> T:
         """Run the job in this process, and return its result. Its exception is raised here, so you can debug it.

@@ -23,10 +23,9 @@ from ..types.job_ids import Span, array_id, parse_id, spans_of
 from ..types.users import Identity
 from .reruns import log, rerun
 from .retries import AT_ONCE, retry_jobs
+from .saved_steps import UNCHANGED, Job, has_saved_steps
 
-Job = tuple[str, int]  # A queue and an offset.
 Range = tuple[str, int, int]  # A queue, the first offset, and the number of jobs.
-_UNCHANGED: Final = "nothing was retried"
 _NOBODY: Final = Identity(None, None, (), (), None, None)  # A plan without jobs checks no rights.
 
 
@@ -61,12 +60,14 @@ class Repair:
 
     `needs` is a dependency graph with two kinds of nodes: it maps each `Job` to the ranges of its parents, and each
     `Range` to the failed jobs in it. `final_jobs` has the jobs that the caller wants to retry, in order.
+    `with_steps` has the dead jobs with saved steps, which the caller checks before it calls `run`.
     """
 
     def __init__(self, queue: str, offsets: Sequence[int], caller: Identity) -> None:
         self.final_jobs = {(queue, offset): None for offset in offsets}
         self._queue = queue
         self.dead: set[Job] = set()
+        self.with_steps: set[Job] = set()
         self.needs: dict[Any, list[Any]] = {}
         self.chosen: set[Job] = set()
         self._missing: dict[Range, list[str]] = {}  # The ids of the jobs in each range that are no longer stored.
@@ -89,7 +90,7 @@ class Repair:
         while ready := order.get_ready():
             # Retry the dead jobs.
             for queue, offsets in _group_by_queue(job for job in ready if job in self.dead).items():
-                yield from retry_jobs(queue, spans_of(offsets), args["fresh"], should_warn=False)
+                yield from retry_jobs(queue, spans_of(offsets), args["fresh"], checks_steps=False, should_warn=False)
 
             # Submit the cancelled jobs again, apart from the final jobs. Only a `Job` has two items; other nodes are
             # ranges.
@@ -126,6 +127,8 @@ class Repair:
         self._check_retriable(job, info)
         if info["status"] == JobStatus.DEAD:
             self.dead.add(job)
+            if has_saved_steps(info):
+                self.with_steps.add(job)
             # With "release", the job runs even if its parents fail, so they are only ordered before it.
             if info["properties"].get("on_failure") == "release":
                 yield from self._put_after_parents(job, info["parents"])
@@ -181,11 +184,11 @@ class Repair:
         right = PUSH if info["user"] == self._caller.user else MANAGE
         if not self._caller._has_any_right({right, MANAGE}, job[0]):
             hint = self._caller._explain_denial(right, job[0], "ask its owner")
-            raise PermissionDenied(f"job {job_id} has to run again, and you may not retry it", f"{_UNCHANGED}; {hint}")
+            raise PermissionDenied(f"job {job_id} has to run again, and you may not retry it", f"{UNCHANGED}; {hint}")
         if info["size"] is None:
             raise InvalidArgument(
                 f"job {job_id} has to run again, but its arguments are no longer kept",
-                f"{_UNCHANGED}; submit the jobs again",
+                f"{UNCHANGED}; submit the jobs again",
             )
 
 
@@ -195,7 +198,7 @@ def _check_missing(info: Mapping[str, Any], missing: Sequence[str]) -> None:
     needs_all = FROM_PARENTS in info["headers"] or info["reason"] == PARENT_FAILED
     for job_id in missing:
         if needs_all or parse_cause(info["reason"]) == job_id:
-            hint = f"{_UNCHANGED}; submit them again"
+            hint = f"{UNCHANGED}; submit them again"
             raise InvalidArgument(f"the jobs need job {job_id}, which has expired or was purged", hint)
 
 
@@ -214,7 +217,7 @@ def _list_unsuccessful(parents: Range) -> Steps[list[int]]:
             position = body["next"]
     except PermissionDenied as error:
         job_id = array_id(queue, [(start, count)])
-        hint = f"{_UNCHANGED}; ask its owner, or get the right: {error.hint}"
+        hint = f"{UNCHANGED}; ask its owner, or get the right: {error.hint}"
         raise PermissionDenied(f"the jobs need {job_id}, which you may not read", hint) from None
     return offsets
 
@@ -245,12 +248,12 @@ def _find_failed(parents: Range, chosen: Container[Job]) -> Steps[tuple[list[Job
             elif status == JobStatus.DEAD or is_stalled(status, reason):
                 failed_jobs.append((queue, info["offset"]))
             elif status == JobStatus.CANCELLED:
-                hint = f"{_UNCHANGED}; first run `penstock job retry {job_id} --status cancelled`"
+                hint = f"{UNCHANGED}; first run `penstock job retry {job_id} --status cancelled`"
                 raise InvalidArgument(f"the jobs need job {job_id}, which was cancelled by hand", hint)
             elif status != JobStatus.DONE and status not in UNFINISHED:
                 # The job has expired. Without a reason, the broker no longer stores it, and its outcome is unknown.
                 if reason:
-                    hint = f"{_UNCHANGED}; submit them again"
+                    hint = f"{UNCHANGED}; submit them again"
                     raise InvalidArgument(f"the jobs need job {job_id}, which has expired", hint)
                 missing.append(job_id)
     return failed_jobs, missing

@@ -2,7 +2,8 @@
 
 The broker moves dead letters in bulk, but those jobs keep their old parents. So the client first asks for a plan, which
 names the jobs whose parents have run again. Each of them is retried with `job_rerun`, which takes the latest retries.
-A plan is a list of *runs*, which are consecutive dead jobs that are all retried in the same way.
+A plan is a list of *runs*, which are consecutive dead jobs that are all retried in the same way. Before a plan is
+followed, `saved_steps.py` checks the jobs that would take new parents, unless `checks_steps` is false.
 
 With an idempotency key, each step of a plan gets a key that is derived from the key and the request. An empty
 transaction then uses up the key itself. A repeated call reads the stored replies, because its own plan would differ.
@@ -25,21 +26,26 @@ from ..session.request import Request
 from ..types.checks import check_count
 from ..types.job_ids import Span, array_id, spans_of
 from .reruns import rerun_batch
+from .saved_steps import UNCHANGED, Job, check_saved_steps
 
 AT_ONCE: Final = 100  # The most jobs that are read at the same time.
 WARNED_MAX: Final = 10  # The most retried jobs whose children are looked up for a warning.
-WARNED_FIELDS: Final = ("status", "reason", "saved", "dependents")  # What the warnings need to know about a job.
+WARNED_FIELDS: Final = ("status", "reason", "dependents")  # What the warnings need to know about a job.
 Retried = tuple[int | None, int, int]  # The first dead job if it is known, the count, and the first new job.
 Run = tuple[int, int, bool]  # The first dead job, the count, and whether the jobs need `job_rerun`.
 
 log = logging.getLogger("penstock")
 
 
-def retry_jobs(queue: str, spans: Iterable[Span], fresh: bool = False, should_warn: bool = True) -> Steps[list[Span]]:
+def retry_jobs(
+    queue: str, spans: Iterable[Span], fresh: bool, *, checks_steps: bool, should_warn: bool
+) -> Steps[list[Span]]:
     """Retry the dead jobs in these ranges of offsets, and return the ranges of offsets of the new jobs."""
     spans = [*spans]
     retried = list[Retried]()
     plans = yield from apply_to_spans("job_retry_plan", queue, spans)
+    if checks_steps:
+        yield from check_saved_steps(job for plan in plans for job in _list_reruns(queue, plan["runs"]))
 
     # In the common case, no plan has runs or a forgotten job, so no job needs special care. All dead letters are then
     # moved back in bulk, with concurrent requests that can share commits.
@@ -65,7 +71,9 @@ def _move_letters(queue: str, spans: Iterable[Span], fresh: bool) -> Steps[list[
     return [entry for body in bodies for entry in body["retried"]]
 
 
-def retry_dead(queue: str, limit: int | None, fresh: bool = False, once: str | None = None) -> Steps[list[Span]]:
+def retry_dead(
+    queue: str, limit: int | None, fresh: bool, once: str | None, *, checks_steps: bool
+) -> Steps[list[Span]]:
     """Retry up to `limit` of a queue's oldest dead jobs, and return the ranges of offsets of the new jobs.
 
     A `limit` of None means all dead jobs. `once` is an idempotency key, from which each further part derives its own.
@@ -78,7 +86,13 @@ def retry_dead(queue: str, limit: int | None, fresh: bool = False, once: str | N
     # Retry at most RETRY_MAX jobs at a time. The parts have the keys "KEY", "KEY/1", "KEY/2" and so on.
     while remaining != 0:
         request_limit = RETRY_MAX if remaining is None else min(remaining, RETRY_MAX)
-        part = yield from retry_part("job_retry_dead", {"queue": queue, "limit": request_limit}, fresh, key)
+        args = {"queue": queue, "limit": request_limit}
+        try:
+            part = yield from retry_part("job_retry_dead", args, fresh, key, checks_steps=checks_steps)
+        except InvalidArgument as error:
+            if retried_count := sum(count for _, count, _ in retried):
+                error.hint = error.hint.replace(UNCHANGED, f"only the oldest {retried_count:,} jobs were retried")
+            raise
         retried += part
         if sum(count for _, count, _ in part) < request_limit:  # No dead jobs are left.
             break
@@ -92,7 +106,9 @@ def check_key(once: str | None) -> str | None:
     return None if once is None else str(PARTS_ONCE.pack(once, "once"))
 
 
-def retry_part(op: str, args: Mapping[str, Any], fresh: bool, once: str | None = None) -> Steps[list[Retried]]:
+def retry_part(
+    op: str, args: Mapping[str, Any], fresh: bool, once: str | None, *, checks_steps: bool
+) -> Steps[list[Retried]]:
     """Do what one `job_retry` or `job_retry_dead` does, but let each job wait for the latest retries of its parents.
 
     Return the jobs that were retried. A *step* is one request of a plan. `once` is an idempotency key, and an earlier
@@ -120,6 +136,8 @@ def retry_part(op: str, args: Mapping[str, Any], fresh: bool, once: str | None =
         {**args, "limit": args["limit"] - sum(count for _, count, _ in retried)} if "limit" in args else args
     )
     runs = [] if is_key_used else (yield from _fetch_plan(op, remaining_args))
+    if checks_steps:
+        yield from check_saved_steps(_list_reruns(args["queue"], runs))
     if not runs and not done_steps:  # Without a plan, a single request is enough.
         return _list_retried((yield from _send(op, request_args, once)))
     if not runs and remaining_args.get("limit"):  # An interrupted call has left only jobs that need no plan.
@@ -136,6 +154,16 @@ def retry_part(op: str, args: Mapping[str, Any], fresh: bool, once: str | None =
         # This empty transaction uses up the key, which shows a repeated call that all steps are done.
         yield Request("transact", {"once": once}, wire.pack_payload([]))
     return retried
+
+
+def _list_reruns(queue: str, runs: Iterable[Run]) -> list[Job]:
+    """Return the jobs of a plan that take new parents."""
+    return [
+        (queue, offset)
+        for first, count, has_new_parents in runs
+        if has_new_parents
+        for offset in range(first, first + count)
+    ]
 
 
 def _follow_plan(
@@ -165,7 +193,7 @@ def _follow_plan(
                 retried.append((offset, 1, body["offset"]))
                 reruns.append(body["offset"])
 
-    yield from _warn_of_reruns(args["queue"], reruns)
+    yield from _warn_of_cancelled(args["queue"], reruns)
     return retried
 
 
@@ -199,29 +227,13 @@ def _warn_of_failed_read(queue: str, error: PenstockError) -> None:
     log.warning("jobs of %s were retried, but could not be checked afterwards: %s", queue, error.message)
 
 
-def _warn_of_reruns(queue: str, offsets: list[int]) -> Steps[None]:
-    """Log warnings about these new jobs, which were retried with the latest retries of their parents.
-
-    One warning is about jobs that are cancelled at once. The other is about jobs that keep saved values, which may
-    depend on the parents' old results.
-    """
-    cancelled = dict[int, str]()
-    saved = list[int]()
-    for offset, info in (yield from _read_jobs(queue, offsets)).items():
-        if info["status"] == JobStatus.CANCELLED:
-            cancelled[offset] = info["reason"]
-        if info["saved"]:
-            saved.append(offset)
-
+def _warn_of_cancelled(queue: str, offsets: list[int]) -> Steps[None]:
+    """Log a warning if some of these new jobs were cancelled at once, because the retry of a parent has failed."""
+    infos = yield from _read_jobs(queue, offsets)
+    cancelled = {offset: info["reason"] for offset, info in infos.items() if info["status"] == JobStatus.CANCELLED}
     for reason in itertools.islice(cancelled.values(), 1):  # Warn at most once, with the first reason.
         jobs_id = array_id(queue, spans_of([*cancelled]))
         log.warning("the retry %s is cancelled, since %s: retry it to repair the pipeline", jobs_id, reason)
-    if saved:
-        log.warning(
-            "the retry %s takes new results of its parents, but keeps the steps and the state that it saved before: if "
-            "those depend on the old results, run it again from scratch with `penstock job retry %s --status done`",
-            *[array_id(queue, spans_of(saved))] * 2,  # The message has the id twice.
-        )
 
 
 def _read_jobs(queue: str, offsets: Iterable[int]) -> Steps[dict[int, Mapping[str, Any]]]:

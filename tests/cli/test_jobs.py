@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from kit.saved_steps import make_outdated_job
 
 import penstock
 from penstock.cli.jobs import results
@@ -458,3 +459,15 @@ def test_the_results_of_a_range_exit_1_if_one_job_has_failed(here: Any, worked: 
     assert (done.returncode, done.stdout) == (1, "null\n9\n")
     assert "no x" in done.stderr
     assert here("job", "result", f"{worked}/0-1", "--csv", "-", "--output").returncode == 2
+
+
+@pytest.mark.parametrize("is_all", [False, True])
+def test_a_retry_with_steps_of_another_input_names_its_options(shell: Any, queue: str, is_all: bool) -> None:
+    with penstock.connect(shell.endpoint) as client:
+        job = make_outdated_job(client, f"{queue}-parents", queue)
+        words = ["job", "retry", *([queue, "--all"] if is_all else [job.id])]
+        refused = shell(*words)
+        assert refused.returncode != 0
+        assert f"retry {job.id} with --fresh to run the steps again, or with --keep-steps" in refused.stderr
+        (row,) = shell.json(*words, "--keep-steps")
+        assert [*client.job(row["retried_as"]).describe().saved] == ["pay"]

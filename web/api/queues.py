@@ -8,6 +8,7 @@ from typing import Annotated, Any, Final, cast
 from fastapi import Request
 
 from ...client.async_client import AsyncClient
+from ...client.jobs.saved_steps import spell_choices
 from ...client.overview import QueueCounts
 from ...client.types.demand import KindDemand
 from ...client.types.queues import QueueInfo, TableInfo, TopicInfo
@@ -172,10 +173,20 @@ async def move(name: QueueName, target: QueueName, client: Caller, once: Once, l
 
 @queues.post("/queues/{name}/retry-dead")
 async def retry_dead(
-    name: QueueName, client: Caller, once: Once, limit: OptionalLimit = None, fresh: Flag = False
+    name: QueueName,
+    client: Caller,
+    once: Once,
+    limit: OptionalLimit = None,
+    fresh: Flag = False,
+    keep_steps: Flag = False,
 ) -> Count:
-    """Resubmit dead jobs, oldest first. The new jobs keep their saved steps and state, unless `fresh` is true."""
-    return Count((await client.retry_dead(name, limit, fresh=fresh, once=once)).count)
+    """Resubmit dead jobs, oldest first. The new jobs keep their saved steps and state, unless `fresh` is true.
+
+    If a job has any, and a parent in its arguments may now have another result, give `fresh` or `keep_steps`.
+    """
+    with spell_choices("?fresh=true", "?keep_steps=true"):
+        new_jobs = await client.retry_dead(name, limit, fresh=fresh, keep_steps=keep_steps, once=once)
+    return Count(new_jobs.count)
 
 
 @topics.post("/topics/{name}/trim")

@@ -18,19 +18,20 @@ from fastapi import APIRouter, Request
 from fastapi.responses import HTMLResponse, RedirectResponse, Response, StreamingResponse
 from starlette.datastructures import FormData
 
+from ...client.jobs.saved_steps import spell_choices
 from ...common.errors import Closed, InvalidArgument, PenstockError, Unauthenticated
 from ..callers import Caller
 from .sampler import Sampler, next_interval
 from .templates import cut, templates
 from .view import View
-from .works import Work
+from .works import RETRY_BUTTONS, Work
 
 STREAM: Final = "text/event-stream"
 # The cookie that carries the result of a button press, such as "queue paused", to the next page.
 RESULT_COOKIE: Final = "penstock-note"
-RESULT_TEXT_MAX: Final = (
-    300  # The most characters of each message or link in the cookie that carries an action's result.
-)
+# The most characters of each message or link in the cookie that carries an action's result. A character outside ASCII
+# usually takes 8 of the cookie's 4,096 bytes.
+RESULT_TEXT_MAX: Final = 480
 
 router = APIRouter(default_response_class=HTMLResponse)
 _samplers: WeakKeyDictionary[Caller, Sampler] = WeakKeyDictionary()
@@ -144,7 +145,8 @@ def action(path: str) -> Callable[[Action], Action]:
             next_path = _get_referer_path(request, view)
             try:
                 async with request.form() as form:
-                    result = await function(view, form, **request.path_params)
+                    with spell_choices(*RETRY_BUTTONS):
+                        result = await function(view, form, **request.path_params)
                 if isinstance(result, Secret):
                     return templates.TemplateResponse(request, "secret.html", result._asdict())
                 message = {"text": result.text, "link": result.link}

@@ -6,9 +6,12 @@ from collections.abc import AsyncIterator
 from itertools import count
 from typing import Final
 
+from ...client.jobs.saved_steps import spell_choices
 from ...common.errors import PenstockError
 
 SHOWN_S: Final = 60.0  # Seconds for which the console still shows a bulk action after it has finished.
+# How the hint of a refused retry names `fresh` and `keep_steps`.
+RETRY_BUTTONS: Final = '"Retry from the start" on the job\'s page', '"Retry with saved steps"'
 
 _numbers = count(1)
 
@@ -35,10 +38,11 @@ class Work:
         Record the progress, any error and the end time.
         """
         try:
-            async for number in batches:
-                self.done += number
-                if self._is_stopped:
-                    break
+            with spell_choices(*RETRY_BUTTONS):
+                async for number in batches:
+                    self.done += number
+                    if self._is_stopped:
+                        break
         except PenstockError as error:
             self.error = str(error)
         finally:

@@ -266,38 +266,6 @@ def test_a_retry_that_cannot_name_all_new_parents_is_refused(lab, monkeypatch, w
     assert lab.client.describe("second").unfinished == 0
 
 
-@pytest.mark.parametrize(("is_rerun", "fresh"), [(True, False), (True, True), (False, False)])
-def test_a_retry_warns_if_it_mixes_a_new_parent_with_old_steps(lab, caplog, is_rerun, fresh):
-    inputs, errors = [1], [penstock.InvalidArgument("the report is broken")]
-
-    @penstock.task(queue="first")
-    def load():
-        return inputs[-1]
-
-    @penstock.task(queue="second")
-    def report(number):
-        doubled = penstock.current_job().step("double", lambda: 2 * number)
-        if errors:
-            raise errors.pop()
-        return number, doubled
-
-    parent = load.submit(lab.client)
-    child = report.submit(lab.client, parent)
-    lab.broker.run_tasks("first", load)
-    lab.broker.run_tasks("second", report)
-    if is_rerun:
-        inputs.append(100)
-        lab.run_again(parent)
-        lab.broker.run_tasks("first", load)
-    again = child.retry(fresh=fresh)
-    lab.broker.run_tasks("second", report)
-    assert (f"penstock job retry {again.id} --status done" in caplog.text) == (is_rerun and not fresh)
-    if is_rerun and not fresh:
-        again = lab.run_again(again)
-        lab.broker.run_tasks("second", report)
-    assert [*again.result(0)] == [inputs[-1], 2 * inputs[-1]]
-
-
 def test_a_cancelled_retry_of_one_parent_leaves_the_retries_of_its_neighbours(lab):
     parents = lab.client.submit_many("first", range(3))
     lab.end("first")

@@ -15,6 +15,7 @@ CHOICES = {
     "keeping": ("", "ttl", "size"),  # Results stay by default. Otherwise they go after a day, for their age or size.
     "inner": ("",),  # The second stage submits further jobs, and usually waits for them.
     "via": ("tasks",),
+    "saves": (False, True),  # Jobs that take arguments save their result as a step, before they may fail.
 }
 REAL_CHOICES = CHOICES | {
     "event": (*EVENTS, "kill", "stop"),
@@ -72,6 +73,7 @@ class Plan:
     keeping: str
     inner: str
     via: str
+    saves: bool
     graph: tuple[Step, ...]
 
     def __str__(self) -> str:

@@ -1,5 +1,6 @@
 """Plays a plan: submits the pipeline, lets the event happen, repairs what has failed, and checks the laws."""
 
+import re
 from contextlib import suppress
 from pathlib import Path
 from random import Random
@@ -10,6 +11,8 @@ from penstock.testing import Broker
 from . import futures, laws, tasks
 from .plan import SHAPES, Plan, Step, flatten
 from .sites import ClockSite, RealSite
+
+SAVING_KINDS = ("plain", "other", "keyed", "threads")
 
 
 def play(plan: Plan, directory: Path) -> dict[str, list[str]]:
@@ -88,6 +91,8 @@ class Run:
             ballast = Random(step.name).randbytes(step.argument_bytes)
             same = {"directory": str(self.directory), "size": step.result_bytes, "ballast": ballast}
             same |= {"reads": step.link == "reads"} | ({"inner": self.plan.inner} if step.kind == "outer" else {})
+            if self.plan.saves and step.takes and step.link == "arguments" and step.kind in SAVING_KINDS:
+                same["saves"] = True
             rows = [
                 {"name": name, "given": SHAPES[step.shape](each) if step.link == "arguments" else None, **same}
                 for name, each in zip(step.names, parts, strict=True)
@@ -157,6 +162,16 @@ class Run:
         self._check(laws.values, laws.order, laws.due, laws.bounded, laws.repaired)
 
     def _repair(self, way: str) -> None:
+        """Retry the failed jobs. If saved steps are refused, discard them as the hint says, and try again."""
+        for _ in range(len(self.steps) + 1):
+            self.refusal = ""
+            self._retry(way)
+            if not (match := re.search(r"; retry (.*?)( and others)? with fresh=True", self.refusal)):
+                return
+            for id in match[1].split():
+                self.client.job_array(id).retry(fresh=True)
+
+    def _retry(self, way: str) -> None:
         """Retry in one of the ways of the manual. Jobs that were cancelled by hand have to be named."""
         failed = [name for name in self.steps if name not in self.done]
         needed = {it for name in failed if self.steps[name].option != "release" for it in self.parents[name]}

@@ -15,12 +15,13 @@ def compute(directory, name, given, size):
     return hashlib.sha256(repr((name, given, is_edited)).encode()).hexdigest() * (1 + size // 64)
 
 
-def work(directory, name, given=None, size=0, ballast=b"", reads=False):
+def work(directory, name, given=None, size=0, ballast=b"", reads=False, saves=False):
     with open(f"{directory}/calls", "a") as file:
         file.write(f"{name}\n")
+    saved = penstock.current_job().step("compute", compute, directory, name, given, size) if saves else None
     if os.path.exists(f"{directory}/broken-{name}"):
         raise ValueError(f"{name} is broken")
-    return compute(directory, name, penstock.current_job().parent_results() if reads else given, size)
+    return saved or compute(directory, name, penstock.current_job().parent_results() if reads else given, size)
 
 
 def declare(name, queue, function=work, **options):

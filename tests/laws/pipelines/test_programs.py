@@ -34,3 +34,11 @@ def test_a_law_finds_a_planted_bug(law, target, replacement, parts, tmp_path_fac
     monkeypatch.setattr(f"penstock.broker.requests.{target}", replacement)
     plans = (draw(seed, broken=2, **parts) for seed in range(40))
     assert any(law in play(plan, tmp_path_factory.mktemp("seed")) for plan in plans)
+
+
+def test_a_law_finds_a_step_that_came_from_an_old_input(tmp_path_factory, monkeypatch):
+    plans = [draw(seed, broken=3, event="redo", saves=True, stages=3) for seed in range(40)]
+    with monkeypatch.context() as patch:
+        patch.setattr("penstock.client.jobs.saved_steps.has_saved_steps", lambda _: False)
+        plan = next(plan for plan in plans if "values" in play(plan, tmp_path_factory.mktemp("seed")))
+    assert play(plan, tmp_path_factory.mktemp("seed")) == {}

@@ -141,15 +141,18 @@ async def cancel(view: View, form: FormData, queue: str, offset: int) -> Done:
 
 @action("/jobs/{queue}/{offset:int}/retry")
 async def retry(view: View, form: FormData, queue: str, offset: int) -> Done:
-    """Submit a dead or cancelled job again. The form field `fresh` makes it start without its saved values."""
+    """Submit a dead or cancelled job again. The form fields `fresh` and `keep_steps` are those of `Job.retry`."""
     job = view.client.job(f"{queue}/{offset}")
     fresh = bool(form.get("fresh"))
+    keep_steps = bool(form.get("keep_steps"))
     details = await job.describe()
     # A cancelled job is retried through a job array, whose `retry` can select jobs by status.
     if details.status == JobStatus.CANCELLED and not details.retried_as:
-        (new_job,) = await view.client.job_array(job.id).retry(fresh=fresh, status=JobStatus.CANCELLED)
+        (new_job,) = await view.client.job_array(job.id).retry(
+            fresh=fresh, keep_steps=keep_steps, status=JobStatus.CANCELLED
+        )
     else:
-        new_job = await job.retry(fresh=fresh)
+        new_job = await job.retry(fresh=fresh, keep_steps=keep_steps)
 
     hint = (
         f" To revive {details.dependents[0]}, retry it or the last job of its pipeline." if details.dependents else ""
