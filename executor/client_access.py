@@ -74,6 +74,10 @@ class TaskAccess:
     def has_reuse(self) -> bool:
         return bool(self._task._reuse_ms)
 
+    def get_files(self) -> list[str] | None:
+        files: list[str] | None = self._task._files
+        return files
+
     def check_ranks(self, ranks: object) -> None:
         """Raise InvalidArgument unless the task can run on these ranks."""
         self._task._job_spec({"ranks": ranks})

@@ -21,7 +21,7 @@ import penstock.executor
 from ..client.connection.steps import Deadline
 from ..client.jobs.functions import FUNCTIONS_QUEUE
 from ..client.jobs.inputs import Handle, contains
-from ..client.jobs.reuse_options import NO_REUSE, check_version, retention_options, reuse_ms_of
+from ..client.jobs.reuse_options import NO_REUSE, check_version, read_patterns, retention_options, reuse_ms_of
 from ..client.jobs.spec import JOB_NAMES, Reuse, check_job_names, list_job_options, spec_for, with_lists
 from ..client.jobs.support import EXECUTOR, LOCAL
 from ..client.types.checks import check_list
@@ -124,7 +124,9 @@ class Executor(futures.Executor):
             running when it gets them, so `LD_LIBRARY_PATH` has no effect.
         files: Paths or glob patterns of data files to send, for pools that do not share your disk. A directory stands
             for its files. Hidden files match only if the pattern has the dot. Calls open the files by a relative path,
-            or relative to `__file__`. A pool that shares your disk reads the originals.
+            or relative to `__file__`. A pool that shares your disk reads the originals. With `reuse`, this option
+            also declares the input files that Penstock cannot notice, and `[]` says that there are none. A call that
+            has used a subprocess or unknown compiled code is reused only with that declaration.
         bundle: `None` sends your modules. `False` sends only the calls, and compares nothing. `True` also gives
             the executor worker processes of its own.
         state: Send the values that your program has changed in its own modules, the settings of libraries, and
@@ -133,8 +135,9 @@ class Executor(futures.Executor):
             code as an earlier call of yours then takes that call's result, or waits for it. The code is the syntax of
             your own modules that the function can reach, the values of the globals and closure variables that it uses,
             and `initializer`, `env` and `files`. A call runs again if a file, an environment variable or a library
-            that it has used has changed. Equal calls are separate samples if they are in one `map`, or if you have
-            not yet read the result of the earlier one.
+            that it has used has changed. A call that has used a server or the date is reused only if you give an age.
+            Equal calls are separate samples if they are in one `map`, or if you have not yet read the result of the
+            earlier one.
         version: With `reuse`, a string that stands for the code, the globals and the libraries. Results are reused
             until you change the string. Closure variables, `initargs`, environment variables and files still count.
         **options: The `JobOptions` for all calls, such as `priority` or `time_limit`, except `id` and `if_exists`.
@@ -155,7 +158,7 @@ class Executor(futures.Executor):
         initializer: Callable[..., object] | None = None,
         initargs: Iterable[Any] = (),
         env: Iterable[str] = (),
-        files: Iterable[str | os.PathLike[str]] = (),
+        files: Iterable[str | os.PathLike[str]] | None = None,
         bundle: bool | None = None,
         state: bool = False,
         reuse: bool | Duration = NO_REUSE,
@@ -174,7 +177,7 @@ class Executor(futures.Executor):
 
         # Validate the options, and collect those that determine how calls and their code are sent.
         patterns = _patterns(files)
-        bundle_settings = _wishes(bundle, initializer is not None, env, patterns, state, self._broker)
+        bundle_settings = _wishes(bundle, initializer is not None, env, patterns or [], state, self._broker)
         reuse_age_ms = reuse_ms_of(reuse)
         check_version(version, reuse_age_ms is not None)
         is_isolated = bundle_settings is not None and bundle_settings.is_isolated
@@ -235,10 +238,10 @@ class Executor(futures.Executor):
         Args:
             directory: A directory in which results are kept for later runs, even after a crash or a reboot. It is
                 created if needed, and only one program can use it at a time. It implies `reuse=True`, and with
-                `reuse=False` all calls run again. Results stay until you run `penstock study prune`. A call that did
-                not finish continues with the values and steps that it has saved. If an earlier executor of this
-                program still has the directory, as when a notebook cell runs again, its calls are awaited and it is
-                shut down.
+                `reuse=False` all calls run again. Results stay until you run `penstock study prune`. The next run of a
+                script that was interrupted keeps all its finished calls, and the others continue with the values and
+                steps that they have saved. If an earlier executor of this program still has the directory, as when a
+                notebook cell runs again, its calls are awaited and it is shut down.
             max_workers: The number of worker processes, by default one for each core.
             initializer: A function that each worker process calls before its first call.
             initargs: The arguments of `initializer`.
@@ -689,15 +692,12 @@ def _warn_of_option(name: str) -> None:
         )
 
 
-def _patterns(files: Iterable[Any]) -> list[str]:
-    """Validate the option `files`, and return its patterns as strings."""
+def _patterns(files: Iterable[Any] | None) -> list[str] | None:
+    """Validate the option `files`, and return its patterns as strings, or None without that option."""
     from ..capture.code.surroundings import matching_files
 
-    patterns = check_list(files, "files", 'paths or patterns, such as ["data/*.csv"]')
-    if invalid := [pattern for pattern in patterns if not isinstance(pattern, str | os.PathLike)]:
-        raise InvalidArgument(f"files has {shown(invalid[0])}", 'give paths or patterns, such as ["data/*.csv"]')
-    patterns = [*map(os.fspath, patterns)]
-    matching_files(patterns, os.getcwd())  # This raises InvalidArgument if a pattern matches no file.
+    patterns = read_patterns(files)
+    matching_files(patterns or (), os.getcwd())  # This raises InvalidArgument if a pattern matches no file.
     return patterns
 
 

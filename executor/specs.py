@@ -41,7 +41,7 @@ class StageSpec:
         # `reuse` and `version` are not job options. They go into the spec's `Reuse`, which is None without reuse.
         reuse_option = to_built_in(options.pop("reuse", None))
         version = options.pop("version", None)
-        reuse = _override_reuse(base_spec.reuse, reuse_ms_of(reuse_option), version)
+        reuse = _override_reuse(base_spec, reuse_ms_of(reuse_option), version)
         spec = force_rerun(base_spec._replace(options=options, reuse=reuse), is_forced=reuse_option is False)
 
         if version and base_spec.source is not None and broker is None:
@@ -52,10 +52,12 @@ class StageSpec:
         return spec
 
 
-def _override_reuse(reuse: Reuse | None, age_ms: int | None, version: str | None) -> Reuse | None:
-    """Return the reuse settings with a stage's age limit and version, where the stage has them."""
+def _override_reuse(spec: JobSpec, age_ms: int | None, version: str | None) -> Reuse | None:
+    """Return a spec's reuse settings with a stage's age limit and version, where the stage has them."""
+    reuse = spec.reuse
     if age_ms is not None:
-        reuse = Reuse(age_ms, is_forced=False, version=reuse.version if reuse else None)
+        files = TaskAccess(spec).get_files() if spec.source else None
+        reuse = (reuse or Reuse(age_ms, False, None, files))._replace(age_ms=age_ms, is_forced=False)
     if reuse and version:
         reuse = reuse._replace(version=version)
     return reuse
@@ -117,7 +119,7 @@ class Specs:
 
         # Combine the task's options with the executor's. The shorter of their age limits for reused results applies.
         # Without reuse, the executor has no age limit and no version.
-        age_ms, is_forced, version = self.plain.reuse or (None, self._is_forced, None)
+        age_ms, is_forced, version, _ = self.plain.reuse or (None, self._is_forced, None, None)
         spec = spec_for(LOCAL if self._broker else EXECUTOR, task, None, self._options, age_ms)
         if spec.reuse and age_ms:
             spec = spec._replace(reuse=spec.reuse._replace(age_ms=min(age_ms, spec.reuse.age_ms)))

@@ -1,7 +1,8 @@
 """The names that clients, pools and the broker share for reusing results."""
 
 from enum import StrEnum
-from typing import Final
+from functools import lru_cache
+from typing import Final, NamedTuple
 
 # A worker saves a value with this name if its code differs from the fingerprint in the job's header REUSE, or if a
 # declared file of a study has changed. Neither the job's result nor its saved values are then reused.
@@ -9,15 +10,41 @@ from typing import Final
 OTHER_CODE: Final = "penstock.other-code"
 SAVED_TYPES: Final = "penstock.types"  # The saved value that describes the types in a job's other saved values.
 INPUTS: Final = "penstock.inputs"  # The saved value with the record of the files and other inputs that a job has used.
-# The flags in the header RECORDED: `version` stands for code and libraries, and the executor has the option `files`.
-VERSIONED = "+version"
-DECLARES_FILES = "+files"
 TESTING_WORKER: Final = "penstock-testing"  # The worker of `penstock.testing` compares fingerprints as a pool does.
 # The argument of `append` for the calls of a study. It says what becomes of the values that earlier jobs have saved.
 SAVED_VALUES: Final = "saved_values"
 CONTINUE = "continue"
 DISCARD = "discard"
 LOOKUPS_MAX: Final = 2_000  # The most fingerprints that one request looks up.
+
+
+class Ambient(NamedTuple):
+    """A digest of the time zone of a process, and the name of its default encoding."""
+
+    time_zone: str
+    encoding: str
+
+
+class RecordOptions(NamedTuple):
+    """The contents of the header RECORDED, which asks a worker to record the inputs of a call."""
+
+    function: str = ""  # a digest that is equal for the calls of one function
+    is_versioned: bool = False  # The option `version` stands for the code and the libraries.
+    has_files: bool = False  # whether the user has given the option `files`
+    has_age: bool = False  # whether the user has given an age in the option `reuse`
+    ambient: Ambient | None = None  # the program's settings, if the pool is its own
+
+    def pack(self) -> str:
+        flags = {"+version": self.is_versioned, "+files": self.has_files, "+age": self.has_age}
+        return " ".join([self.function + "".join(flag for flag in flags if flags[flag]), *(self.ambient or ())])
+
+
+@lru_cache(maxsize=1_000)
+def unpack_record_options(header: str) -> RecordOptions:
+    start, *settings = header.split(" ")
+    function, *flags = start.split("+")
+    ambient = Ambient(*settings) if len(settings) == len(Ambient._fields) else None
+    return RecordOptions(function, "version" in flags, "files" in flags, "age" in flags, ambient)
 
 
 class Stored(StrEnum):

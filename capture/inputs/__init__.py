@@ -9,12 +9,16 @@
 | `origins` | decides whether code or a file belongs to the user, a library, the system or Penstock |
 | `observer` | turns audit events, calls of `os.stat` and reads of `os.environ` into notes |
 | `entries` | shows the calls of `DirEntry.stat` to the observer |
+| `user_calls` | shows the observer that the user's code reads the date or sets the locale |
+| `connections`, `open_outputs` | keep track of the sockets and the output files that stay open between calls |
 | `commands` | finds the files and variables that a subprocess may use |
 | `footprint` | collects the notes of one call |
 | `objects` | searches the user's objects for paths and libraries, and notices when they change |
 | `libraries` | finds the distributions and the compiled code behind modules |
 | `recorder` | keeps what later calls inherit, and builds each call's record |
 | `record` | defines the format of that record |
+| `ambient` | reads the time zone and the encoding, on which every call depends |
+| `unchecked` | names what cannot be checked, such as a server, and what the user can declare |
 | `checks` | checks whether the recorded inputs have changed |
 | `declared_files` | keeps the digests of the files that a study declares |
 """

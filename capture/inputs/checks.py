@@ -1,14 +1,13 @@
 """Checks whether the recorded inputs of stored results and checkpoints are still the same.
 
 A "record" lists what a call has used. Each input is a tuple of kind, name and state. The kind says whether it is a file
-that was read or WRITTEN, a directory listing, a VARIABLE or a LIBRARY. The state is a pair of a file's stamp (its size,
+that was read, an output, a directory listing, a VARIABLE or a LIBRARY. The state is a pair of a file's stamp (its size,
 times and inode) and a digest. In the name of a listing, a null character separates the directory from the pattern.
 The "setup" is the shell commands that prepare the nodes of a cluster.
 """
 
 import os
 import socket
-import sys
 from collections.abc import Callable, Collection, Mapping, Sequence
 from concurrent.futures import Future
 from functools import cache, cached_property
@@ -18,43 +17,53 @@ from ...common.system import system
 from ..code.variables import MISSING, SETUP, digest_of_text, digest_of_variable
 from ..state.seeds import NEVER, seed_warning, seeds_of_program
 from . import record as inputs
-from .record import LIBRARY, TESTED, VARIABLE, WRITTEN, Record, State
+from .ambient import read_ambient
+from .record import LIBRARY, OUTPUTS, TESTED, UPDATED, VARIABLE, WRITTEN, Record, State
+from .unchecked import Declarations, explain, find_undeclared
 
 _REPEATED: Final = "this applies to reused results: "
 # A VARIABLE whose name starts like this stands for something that the user may have to be told on reuse.
-_NOTICE_PREFIXES: Final = (inputs.UNWATCHED, inputs.APPENDED, inputs.JOB_SIZE, inputs.WARNED, inputs.DRAWN)
+_NOTICE_PREFIXES: Final = (inputs.JOB_SIZE, inputs.WARNED, inputs.DRAWN)
 _LABELS: Final = {VARIABLE: "the environment variable ", LIBRARY: "the library "}
+_AMBIENT_LABELS: Final = ("the time zone", "the default encoding")
 
 
 class Viewpoint(NamedTuple):
     """The function whose results a program looks up, and the program's directory.
 
     `is_local` means that the pool is the program's own, so it has the program's files, variables and libraries. `setup`
-    is the digest of the commands that prepare its nodes, if there are any. `unwatched` gets the names of the UNWATCHED
-    and APPENDED inputs of the records that are reused.
+    is the digest of the commands that prepare its nodes, if there are any. `remark` gets what the summary should say
+    about the results that are reused.
     """
 
     name: str = ""
     directory: str = ""
     is_local: bool = False
     setup: str = ""
-    unwatched: Callable[[str], object] = str
+    remark: Callable[[str], object] = str
     overridden: Collection[str] = ()  # the variables that the program has changed since it started its pool
     is_mpi_batch: bool = False  # whether the function is an MPI batch task of a pool
+    declarations: Declarations = Declarations()
 
 
 class _Writer(NamedTuple):
-    """A call that has written a file: its position in a lookup, and whether the file is still as the call left it."""
+    """A call that has written or updated a file: its position in a lookup, and how it has left the file."""
 
     position: int
+    kind: int
+    state: State
     is_intact: bool
 
 
 class Verdict(NamedTuple):
-    """The label of an input that has changed, or "" if there is none, and the paths of the call's outputs."""
+    """The label of an input that has changed, or "" if there is none, and the paths of the call's outputs.
+
+    `unchecked` explains why the result serves only an interrupted run, or is "".
+    """
 
     changed: str = ""
     outputs: Sequence[str] = ()
+    unchecked: str = ""
 
 
 def setup_warning(name: str, had_setup: bool) -> str:
@@ -80,89 +89,96 @@ class InputCheck:
         self._check_setup = cache(self._find_changed_setup_file)
 
     def check_records(self, packed: Sequence[bytes]) -> list[Verdict]:
-        """Return a verdict for each of the packed records of some results.
-
-        If several calls of one lookup have written the same file, only one call's version can be left. So it is enough
-        that the file matches one record, and otherwise only the last of these calls runs again.
-        """
-        # Check what the calls have read. Equal records are checked only once.
+        """Return a verdict for each of the packed records of some results."""
+        # Check what the calls have read and appended. Equal records are checked only once.
         records = {data: Record.unpack(data) for data in {*packed}}
-        changes = {data: self._find_changed_read(record) for data, record in records.items()}
-        verdicts = [Verdict(changes[data]) for data in packed]
+        verdict_by_data = {data: self._judge(record) for data, record in records.items()}
+        verdicts = [verdict_by_data[data] for data in packed]
 
         # List the calls that have written each file.
         writers_by_path = dict[str, list[_Writer]]()
-        outputs = {data: _list_outputs(record) for data, record in records.items()}
         for position, data in enumerate(packed):
-            if not outputs[data]:
-                continue
             record = records[data]
-            paths = [self._resolve_output(record, name) for name, _ in outputs[data]]
-            verdicts[position] = Verdict(changes[data], paths)
-            for path, (name, state) in zip(paths, outputs[data], strict=True):
-                is_intact = self._is_unchanged(record, WRITTEN, name, state)
-                writers_by_path.setdefault(path, []).append(_Writer(position, is_intact))
+            for kind, name, state in record.inputs if verdicts[position].outputs else ():
+                if kind in (WRITTEN, UPDATED):
+                    writer = _Writer(position, kind, state, self._is_unchanged(record, kind, name, state))
+                    writers_by_path.setdefault(self._resolve_output(record, name), []).append(writer)
 
-        self._outdate_last_writers(writers_by_path, verdicts)
+        for path, writers in writers_by_path.items():
+            for position in self._select_outdated_writers(path, writers, verdicts):
+                verdicts[position] = verdicts[position]._replace(changed=self._label(WRITTEN, path))
         return verdicts
 
-    def _outdate_last_writers(self, writers_by_path: Mapping[str, list[_Writer]], verdicts: list[Verdict]) -> None:
-        """Mark each file's last writer as changed, unless the file matches a record or will be written anyway."""
-        for path, writers in writers_by_path.items():
-            is_being_written = path in self._writers and not self._writers[path].done()
-            if is_being_written or any(writer.is_intact or verdicts[writer.position].changed for writer in writers):
-                continue
-            last = writers[-1].position
-            verdicts[last] = verdicts[last]._replace(changed=self._label(WRITTEN, path))
+    def _judge(self, record: Record) -> Verdict:
+        """Return the verdict for a record, without looking at the files that the call has written or updated."""
+        outputs = [self._resolve_output(record, name) for kind, name, _ in record.inputs if kind in OUTPUTS]
+        marks = find_undeclared(record, self._view.declarations)
+        return Verdict(self._find_changed_read(record), outputs, explain(marks) if marks else "")
+
+    def _select_outdated_writers(self, path: str, writers: list[_Writer], verdicts: list[Verdict]) -> list[int]:
+        """Return the positions of the calls that have to run again for the sake of a file that they have written.
+
+        Only one call's version of the file can be left, so it is enough that the file matches one record. Otherwise
+        all calls that have updated it run again, or else the last call that has replaced it.
+        """
+        if any(writer.is_intact for writer in writers):
+            return []
+
+        if updaters := [writer for writer in writers if writer.kind == UPDATED]:
+            outdated = [writer for writer in updaters if not inputs.has_only_grown(path, writer.state)]
+            return [writer.position for writer in outdated if not verdicts[writer.position].changed]
+
+        is_being_written = path in self._writers and not self._writers[path].done()
+        if is_being_written or any(verdicts[writer.position].changed for writer in writers):
+            return []
+        return [writers[-1].position]
 
     def _resolve_output(self, record: Record, name: str) -> str:
         """Return the path that a recorded output has for this program."""
         return self._list_candidate_paths(record, name)[0]
 
-    def check_checkpoint(self, packed: bytes) -> str:
-        """Return what has changed since a checkpoint, or "". Outputs only have to exist, since they may have grown."""
+    def check_checkpoint(self, packed: bytes) -> Verdict:
+        """Return the verdict for the record of a checkpoint. Outputs only have to exist, since they may have grown."""
         record = Record.unpack(packed)
-        if changed := self._find_changed_read(record):
-            return changed
-
-        for name, _ in _list_outputs(record):
-            path = self._resolve_output(record, name)
-            if not os.path.exists(path):
-                return f"the file {path}"
-        return ""
+        verdict = self._judge(record)
+        if record.version < inputs.VERSION:  # No file says whether its run has finished, but the call has not.
+            verdict = verdict._replace(unchecked="")
+        missing = [path for path in verdict.outputs if not os.path.exists(path)]
+        if missing and not verdict.changed:
+            return verdict._replace(changed=f"the file {missing[0]}")
+        return verdict
 
     def _find_changed_read(self, record: Record) -> str:
-        """Return the label of the first changed input, or else "" after giving the warnings that apply to reuse."""
+        """Return the label of the first changed input or appended range, or "" if there is none."""
         # Look for a change: in the setup commands, in the files that they use, and then in the call's own inputs.
         if record.setup and self._view.setup not in ("", record.setup):
             return self._label(VARIABLE, SETUP)
         if self._view.setup and record.of_setup and (changed := self._check_setup(record.of_setup, record.directory)):
             return changed
         for kind, name, state in record.inputs:
-            if kind != WRITTEN and not self._is_unchanged(record, kind, name, state):
+            if kind not in (WRITTEN, UPDATED) and not self._is_unchanged(record, kind, name, state):
                 return self._label(kind, name)
 
-        self._report_unchecked(record)
+        for label, recorded, present in zip(_AMBIENT_LABELS, record.ambient, read_ambient(), strict=False):
+            if recorded != present:
+                return label
         return ""
 
-    def _report_unchecked(self, record: Record) -> None:
-        """Tell the user what could not be checked for a result that is reused."""
+    def give_notices(self, packed: bytes) -> None:
+        """Give the warnings that apply to a result or a checkpoint that is reused."""
+        record = Record.unpack(packed)
         if record.setup != (self._view.setup or os.environ.get(SETUP, "")):
             self._warn(setup_warning(self._view.name, bool(record.setup)))
-        if record.is_incomplete:
-            self._view.unwatched(f"{inputs.HIDING}its libraries")
 
         for kind, name, _ in record.inputs:
             if kind == VARIABLE and name.startswith(_NOTICE_PREFIXES):
                 self._give_notice(name)
         if record.of_setup and self._view.setup:
-            self._view.unwatched(f"{inputs.UNWATCHED}`setup`")
+            self._view.remark("Penstock cannot see all inputs of `setup`: if you have changed one, pass reuse=False")
 
     def _give_notice(self, name: str) -> None:
-        """Report the unwatched input or the warning that the name of a recorded VARIABLE stands for."""
-        if name.startswith((inputs.UNWATCHED, inputs.APPENDED)):
-            self._view.unwatched(name)
-        elif name == inputs.JOB_SIZE and inputs.is_in_batch_job():
+        """Give the warning that the name of a recorded VARIABLE stands for."""
+        if name == inputs.JOB_SIZE and inputs.is_in_batch_job():
             self._warn(_REPEATED + inputs.JOB_SIZE_WARNING)
         elif name.startswith(inputs.WARNED):
             self._warn(_REPEATED + name.removeprefix(inputs.WARNED))
@@ -178,52 +194,22 @@ class InputCheck:
 
         Unlike the files of calls, these files may exist only on the nodes.
         """
-        check = InputCheck(self._view._replace(is_local=False), self._warn, {})
         record = Record.unpack(packed)._replace(directory=directory)  # The project may have been copied from there.
         for kind, name, state in record.inputs:
-            if not check._is_unchanged(record, kind, name, state):
+            if not self._is_unchanged(record, kind, name, state) and not self._is_only_on_nodes(record, name):
                 return self._label(kind, name)
         return ""
 
+    def _is_only_on_nodes(self, record: Record, name: str) -> bool:
+        """Return whether a file of another host is in a directory that does not exist here."""
+        directory = os.path.dirname(self._list_candidate_paths(record, name)[0])
+        return record.host != socket.gethostname() and self._is_same(TESTED, directory, (None, MISSING))
+
     def _is_unchanged(self, record: Record, kind: int, name: str, state: State) -> bool:
-        """Return whether an input is unchanged. An input that this program cannot see passes with a warning."""
+        """Return whether an input is unchanged. An input that this program cannot see counts as changed."""
         if kind in (VARIABLE, LIBRARY):
-            candidates = [name]
-        else:
-            candidates = self._list_candidate_paths(record, name)
-        if all(self._is_same(kind, candidate, state) for candidate in candidates):
-            return True
-        # The input differs. That is a change, unless the pool is elsewhere and this program cannot see the input.
-        if self._view.is_local or state == inputs.UNKNOWN or not self._is_hidden(record, kind, candidates[0], state):
-            return False
-
-        subject = {VARIABLE: f"environment variable {name}", LIBRARY: "libraries"}.get(kind, "files")
-        self._warn(
-            f"this program cannot see the {subject} with which the pool on {record.host} has computed results of "
-            f"{self._view.name}, so the results are reused without that check: after a change, pass reuse=False"
-        )
-        return True
-
-    def _is_hidden(self, record: Record, kind: int, name: str, state: State) -> bool:
-        """Return whether an input that differs from its record may only be invisible to this program.
-
-        This applies to a variable that is not set here, a library of another Python environment, an unreadable file,
-        and a file of another host whose directory does not exist here.
-        """
-        is_other_host = record.host != socket.gethostname()
-        if kind == VARIABLE:
-            return name not in os.environ
-        if kind == LIBRARY:
-            return record.prefix != sys.prefix or name not in self._distributions
-
-        # Compare with made-up states, to ask whether the file is unreadable, and whether its directory is missing.
-        if self._is_same(kind, name, (None, inputs.UNREADABLE)):
-            return True
-        if kind == inputs.LISTED:
-            directory, _, _ = name.partition("\0")
-        else:
-            directory = os.path.dirname(name)
-        return is_other_host and self._is_same(TESTED, directory, (None, MISSING))
+            return self._is_same(kind, name, state)
+        return all(self._is_same(kind, path, state) for path in self._list_candidate_paths(record, name))
 
     def _list_candidate_paths(self, record: Record, name: str) -> list[str]:
         """Return the paths that a recorded path may stand for.
@@ -284,7 +270,3 @@ class InputCheck:
             return "the setup of the nodes"
         path = os.path.join(*name.split("\0")).removeprefix(self._view.directory + os.sep).removeprefix(f".{os.sep}")
         return _LABELS.get(kind, "") + path
-
-
-def _list_outputs(record: Record) -> list[tuple[str, State]]:
-    return [(name, state) for kind, name, state in record.inputs if kind == WRITTEN]

@@ -15,6 +15,7 @@ from ...sources.own_files import is_of_study
 from ..code.variables import MISSING
 from .origins import is_data
 from .record import (
+    APPENDED,
     DIRECTORY,
     LINK,
     LISTED,
@@ -22,11 +23,15 @@ from .record import (
     READ,
     TESTED,
     UNKNOWN,
+    UPDATED,
     VARIABLE,
     WRITTEN,
     State,
     is_unchanged,
+    size_of,
     state_of,
+    state_of_output,
+    state_of_range,
     status_of,
 )
 
@@ -53,9 +58,10 @@ class Footprint:
         self.opened: set[str] = set()  # the paths that Python code has opened for reading
         self.updated: set[str] = set()  # the opened paths that it may have written too
         self.written: set[str] = set()
-        self.appended: set[str] = set()
+        self.replaced: set[str] = set()  # the written paths that keep nothing of their old contents
+        self.appended: dict[str, int] = {}  # the size of each such file before the call has added to it
         self.links: dict[str, str] = {}  # the target of each link that the call has made
-        self.ignored: set[str] = set()  # logs, and temporary or deleted files and directories
+        self.ignored: set[str] = set()  # temporary or deleted files and directories
         self.hides_reads = False  # true if the call runs a command or a library that reads whole directories
         self.may_write = False  # true if C code or a command may write the named files
         self.has_database = False  # true if the call has opened a file of SQLite
@@ -78,6 +84,10 @@ class Footprint:
         if is_inheritable:
             self.inheritable.add((kind, path))
 
+    def add_declared(self, kind: int, path: str) -> None:
+        """Record an input that the user has declared, even if it belongs to the system or to a library."""
+        self.inputs[kind, path] = state_of(kind, path, self._hashes)
+
     def _follow_link(self, path: str) -> str:
         """Return a path with the target in place of a link that the call has made, since the link may be temporary."""
         links = self.links.keys() & {*_with_parents(path)}
@@ -96,23 +106,33 @@ class Footprint:
         self.named.add(path)
         self.add(READ, path, is_inheritable)
 
-    def write(self, path: str) -> None:
+    def write(self, path: str, replaces: bool = True) -> None:
         """Record an output. Call `on_creation` if the call has looked for this path in vain before."""
         if is_data(path, self.directory):
-            was_missed = (None, MISSING) in (self.inputs.get((TESTED, path)), self.inputs.get((READ, path)))
+            was_missed = self._has_missed(path)
             is_new = path not in self.written
             self.written.add(path)
             self.ignored.discard(path)
+            self.appended.pop(path, None)
+            # A call that has asked for the file first may leave an existing one to other calls.
+            if replaces and not was_missed:
+                self.replaced.add(path)
             if was_missed and is_new:
                 self.on_creation()
 
-    def append(self, path: str) -> None:
-        """Record a file that calls share, and that therefore does not decide about reuse."""
-        if is_data(path, self.directory) and not path.endswith(".log"):
-            self.appended.update(self._drop_ignored([path]))
-        is_new = path not in self.ignored
-        self.ignored.add(path)
-        if is_new and self.inputs.get((TESTED, path)) == (None, MISSING):
+    def _has_missed(self, path: str) -> bool:
+        return (None, MISSING) in (self.inputs.get((TESTED, path)), self.inputs.get((READ, path)))
+
+    def append(self, path: str, start: int) -> None:
+        """Record that the call adds to a file from the position `start` on. Other calls may add to it too."""
+        if not is_data(path, self.directory):
+            return
+        if path in self.written:
+            start = 0
+        is_new = path not in self.appended
+        self.appended[path] = min(start, self.appended.get(path, start))
+        self.ignored.discard(path)
+        if is_new and self._has_missed(path):
             self.on_creation()
 
     def move(self, source: str, target: str) -> None:
@@ -147,8 +167,8 @@ class Footprint:
         """Record the new files among the `paths` below a directory as outputs. If there are none, all are inputs."""
         since_ns = self.started_ns - 10**7  # The times of files are coarse, so allow for 10 ms.
         new_paths = {path for path in paths if (status := status_of(path)) and status.st_mtime_ns > since_ns}
-        for path in new_paths:
-            self.write(path)
+        for path in new_paths - self.appended.keys():
+            self.write(path, replaces=False)
         if directory in self.absolute:
             self.absolute.update(paths)
 
@@ -169,8 +189,10 @@ class Footprint:
         for (kind, path), state in [*self.inputs.items()]:
             if kind in (VARIABLE, LISTED, LINK):
                 inputs[kind, path] = state
-            elif path in self.written or (kind in (TESTED, MEASURED) and (READ, path) in self.inputs):
-                continue  # The path is an output, or its READ entry says more.
+            elif path in self.written or path in self.appended:
+                continue
+            elif kind in (TESTED, MEASURED) and (READ, path) in self.inputs:
+                continue  # The READ entry says more.
             elif kind != READ or is_unchanged(kind, path, state):
                 if not self._is_wrong_guess(path, state):
                     inputs[kind, path] = state
@@ -179,14 +201,23 @@ class Footprint:
             else:  # The file has changed during the call, so nobody knows which version the call has seen.
                 inputs[kind, path] = UNKNOWN
 
-        # Add the outputs that still exist.
-        for path in self._drop_ignored([*self.written]):
-            if os.path.exists(path):
-                inputs[WRITTEN, path] = state_of(WRITTEN, path) if is_final else UNKNOWN
+        inputs |= self._collect_outputs(is_final)
 
-        # Leave out logs, and temporary or deleted paths.
+        # Leave out temporary or deleted paths.
         relevant_paths = {*self._drop_ignored(path for _, path in inputs)}
         return {(kind, path): state for (kind, path), state in inputs.items() if path in relevant_paths}
+
+    def _collect_outputs(self, is_final: bool) -> Inputs:
+        """Return the outputs that still exist, with their states."""
+        outputs: Inputs = {}
+        for path in filter(os.path.exists, self._drop_ignored([*self.written - self.appended.keys()])):
+            kind = WRITTEN if path in self.replaced else UPDATED
+            outputs[kind, path] = state_of_output(kind, path) if is_final else UNKNOWN
+
+        for path in filter(os.path.isfile, self._drop_ignored([*self.appended])):
+            start = 0 if path in self.opened else self.appended[path]  # What the call has read must stay too.
+            outputs[APPENDED, path] = state_of_range(path, start, size_of(path))
+        return outputs
 
     def _is_wrong_guess(self, path: str, state: State) -> bool:
         """Return whether a string has only looked like a path, and has not named a file."""

@@ -36,10 +36,20 @@ from .record import (
 
 _PACKAGE: Final = __name__.partition(".")[0]
 _STARTED_S: Final = time.time()
-# These libraries have compiled code, but open the user's files in ways that `observer.py` sees. Keep the list short.
+# These libraries have compiled code, but open the user's files in ways that `observer.py` sees, or open none. A missing
+# name costs only time, because the calls then run again.
 _WATCHED: Final = frozenset({
-    "h5py", "matplotlib", "mpi4py", "numba", "numpy", "pandas", "pillow", "polars", "pyarrow", "scikit_learn", "scipy",
+    "aiohttp", "brotli", "charset_normalizer", "cryptography", "h5py", "lz4", "markupsafe", "matplotlib", "mpi4py",
+    "msgpack", "numba", "numpy", "orjson", "pandas", "pillow", "polars", "psutil", "pyarrow", "pydantic",
+    "pydantic_core", "pyyaml", "regex", "scikit_learn", "scipy", "shapely", "simplejson", "statsmodels", "wrapt",
+    "zstandard",
 })  # fmt: skip
+# These libraries connect to servers in compiled code, where no audit event shows it.
+SERVER_CLIENTS: Final = frozenset({
+    "confluent_kafka", "grpcio", "mariadb", "mysqlclient", "oracledb", "psycopg", "psycopg2", "psycopg2_binary",
+    "pycurl", "pymssql", "pyodbc", "pyzmq", "uvloop",
+})  # fmt: skip
+_MATRIX_MARKET: Final = "scipy.io._fast_matrix_market._fmm_core"  # SciPy imports it on first use, to open files in C++.
 _REQUIREMENT: Final = re.compile(r"^Requires-Dist: *([\w.-]+)(.*)", re.MULTILINE)
 
 
@@ -87,7 +97,7 @@ def _replace_libraries_of_setup(inputs: Inputs, directories: list[str]) -> None:
 
 @lru_cache(maxsize=1_000)
 def find_unwatched_libraries(names: frozenset[str], module_count: int) -> tuple[str, ...]:
-    """Return the libraries behind these modules that can read files without Python's help, so that no hook sees it.
+    """Return the libraries behind these modules that can use files or servers where no hook sees it.
 
     `module_count` is `len(sys.modules)`, which makes the cache expire after an import.
     """
@@ -102,13 +112,13 @@ def find_unwatched_libraries(names: frozenset[str], module_count: int) -> tuple[
         if name in seen or name.startswith(_PACKAGE):
             continue
         seen.add(name)
-        if _is_compiled(name):
+        if name in SERVER_CLIENTS or _is_compiled(name):
             unwatched.add(name)
         else:
             pending += _find_dependencies(name, module_count)
 
     libraries = sorted(unwatched)
-    if "scipy" in packages and "scipy.io" in sys.modules:  # The rest of SciPy counts as watched.
+    if "scipy" in packages and _MATRIX_MARKET in sys.modules:
         libraries.append("scipy.io")
     return tuple(libraries)
 

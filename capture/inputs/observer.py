@@ -18,7 +18,8 @@ from types import FrameType
 from typing import Any, Final
 from urllib.parse import unquote
 
-from ...common.audit_hook import listen
+from ...common.audit_hook import REQUEST_EVENT, listen
+from ...common.system import system
 from ...sources.modules import attributes_of, codes_in
 from ..code.variables import (
     LIBRARY_PATH,
@@ -33,15 +34,16 @@ from ..code.variables import (
 )
 from ..state.receiving import is_on_ranks
 from .commands import find_command_inputs
+from .connections import Connections
 from .entries import Entries
 from .footprint import Footprint, Inputs
-from .origins import Origin, is_user_namespace, origin_of
+from .open_outputs import OpenOutputs
+from .origins import Origin, find_client_user, is_data, is_user_namespace, origin_of
 from .record import (
     ALLOWED,
     FROM_SETUP,
     IN_LIBRARY_PATH,
     IN_PATH,
-    IN_SUBPROCESS,
     JOB_SIZE,
     LINK,
     LISTED,
@@ -52,15 +54,19 @@ from .record import (
     digest_of_program,
     digest_of_variables,
     find_library_file,
+    size_of,
 )
+from .unchecked import DATE, IN_SUBPROCESS, SERVER
+from .user_calls import watch_user_calls
 
 _EVENTS: Final = (
     "open", "os.rename", "os.link", "os.symlink", "os.remove", "os.rmdir", "os.mkdir", "shutil.rmtree", "os.listdir",
     "os.scandir", "glob.glob/2", "pathlib.Path.glob", "pathlib.Path.rglob", "tempfile.mkstemp", "tempfile.mkdtemp",
     "sqlite3.connect", "subprocess.Popen", "os.system", "os.posix_spawn", "ctypes.dlopen", "os.putenv", "os.unsetenv",
-    "os.fork",
+    "os.fork", "os.forkpty", "_posixsubprocess.fork_exec", "socket.connect", "socket.sendto", REQUEST_EVENT,
 )  # fmt: skip
 _FILE_SYSTEM: Final = re.compile(r"^(ufs|nfs|lustre|gpfs|xfs|panfs|pvfs2|daos|ime):", re.I)  # prefixes of MPI-IO
+_URL: Final = re.compile(r"(?!file:)[\w+.-]+://")
 _JOB_SIZE_VARIABLES: Final = re.compile(r"SLURM_(N?TASKS|NPROCS|NNODES|JOB_NUM_NODES)")
 _GETTERS: Final = frozenset({"get", "getenv", "getenvb", "__contains__", "setdefault", "pop", "expandvars", "repl"})
 _MAPPING_LIBRARIES: Final = ("polars", "pyarrow")  # They map files into memory, and accept directories and patterns.
@@ -80,6 +86,10 @@ class Observer:
         """Install the audit hook, and wrap `os.environ`, the functions that examine paths, and `MPI.File`."""
         self.compiled: set[str] = set()
         self.searched: set[str] = set()  # the names that `ctypes` has loaded without a directory
+        self.connections = Connections()
+        self.open_outputs = OpenOutputs()
+        self.has_started_children = system.has_children()  # Later calls may use a child without starting it.
+        self.has_set_locale = False
         self._get_footprints = footprints
         # The program's values cover what a module reads on import, but only as the first MPI rank sees it.
         self._origins = [Origin.CALL, Origin.KEPT]
@@ -96,6 +106,7 @@ class Observer:
             lambda event, event_args: _call_handler(self._on_audit_event, sys._getframe(1).f_back, event, event_args),
         )
         self._watch_variables()
+        self.sees_date = watch_user_calls(functools.partial(_call_handler, self._on_date_read), self._on_locale_set)
 
         _install_watchers(
             {
@@ -149,8 +160,13 @@ class Observer:
 
         if event == "open":
             self._on_open(frame, event_args[0], event_args[2])  # The arguments are the path, the mode and the flags.
-        elif event == "os.fork":
-            self._record_variables(frame, [IN_SUBPROCESS])
+        elif event in ("os.fork", "os.forkpty", "_posixsubprocess.fork_exec"):
+            self._on_child_started(frame)
+        elif event.startswith("socket."):
+            self._on_connection(frame, event_args[0])
+        elif event == REQUEST_EVENT:
+            if (user_frame := find_client_user(frame)) is not None:
+                self._record_mark(user_frame, SERVER)
         elif event == "ctypes.dlopen":
             self._on_library_loaded(frame, event_args[0])
         elif event in ("os.putenv", "os.unsetenv"):
@@ -169,6 +185,31 @@ class Observer:
             self._on_listing(frame, event, event_args)
         else:
             self._on_action(frame, event, event_args)
+
+    def _record_mark(self, frame: FrameType, mark: str) -> None:
+        """Record that the code in `frame` uses something unchecked."""
+        for footprint, is_inheritable in self._find_footprints(frame):
+            footprint.inputs[VARIABLE, mark] = None, MISSING
+            if is_inheritable:
+                footprint.inheritable.add((VARIABLE, mark))
+
+    def _on_child_started(self, frame: FrameType) -> None:
+        if origin_of(frame) is not Origin.NOBODY:
+            self.has_started_children = True
+            self._record_variables(frame, [IN_SUBPROCESS])  # Unlike `_record_mark`, this also records the `setup`.
+
+    def _on_connection(self, frame: FrameType, connection: Any) -> None:
+        if origin_of(frame) is not Origin.NOBODY:
+            self.connections.add(connection)
+            self._record_mark(frame, SERVER)
+
+    def _on_date_read(self, frame: FrameType) -> None:
+        # A loop may read the date very often, so search its callers only once.
+        if not all((VARIABLE, DATE) in footprint.inputs for footprint in self._get_footprints(True)):
+            self._record_mark(frame, DATE)
+
+    def _on_locale_set(self) -> None:
+        self.has_set_locale = True
 
     def _on_library_loaded(self, frame: FrameType, name: Any) -> None:
         """Record a library that `ctypes` loads."""
@@ -199,18 +240,26 @@ class Observer:
         access = flags & os.O_ACCMODE
         # The old contents matter only if the file can be read, and is neither emptied nor newly created.
         is_input = access != os.O_WRONLY and not flags & (os.O_TRUNC | os.O_EXCL)
+        is_appending = access != os.O_RDONLY and flags & (os.O_APPEND | os.O_TRUNC) == os.O_APPEND
+        if is_appending or not is_input:
+            self._watch_output(frame, os.path.abspath(os.fsdecode(name)), is_appending)
+
         for footprint, is_inheritable in self._find_footprints(frame, is_input):
             path = resolve_path(footprint, name)
-            if flags & os.O_APPEND and access == os.O_WRONLY:
-                if path not in footprint.written:
-                    footprint.append(path)
+            if is_appending:
+                footprint.append(path, size_of(path))
             elif not is_input:
-                footprint.write(path)
+                footprint.write(path, replaces=bool(flags & (os.O_TRUNC | os.O_EXCL)))
             else:
                 footprint.add(READ, path, is_inheritable)
                 footprint.opened.add(path)
                 if access != os.O_RDONLY:
                     footprint.updated.add(path)
+
+    def _watch_output(self, frame: FrameType, path: str, is_appending: bool) -> None:
+        """Note an output in case it stays open, even if an import or a hook opens it."""
+        if is_data(path, os.getcwd()) and origin_of(frame) is not Origin.NOBODY:
+            self.open_outputs.add(path, size_of(path) if is_appending else 0)
 
     def _on_listing(self, frame: FrameType, event: str, event_args: tuple[Any, ...]) -> None:
         """Record that a directory is listed, together with the glob pattern that selects the entries."""
@@ -229,6 +278,9 @@ class Observer:
 
     def _on_action(self, frame: FrameType, event: str, event_args: tuple[Any, ...]) -> None:
         """Record a change to a directory, the use of a database, or the start of a command."""
+        if event in ("subprocess.Popen", "os.system", "os.posix_spawn"):
+            self._on_child_started(frame)
+
         # `event_args` starts with the path, or with the source and the destination.
         for footprint, is_inheritable in self._find_footprints(frame):
             if event == "os.rename":
@@ -251,7 +303,7 @@ class Observer:
         footprint.hides_reads = True
         footprint.may_write = True
         names, tested_paths, variables = find_command_inputs(event, event_args)
-        self._record_variables(frame, [IN_SUBPROCESS, *variables])
+        self._record_variables(frame, variables)
 
         for name in tested_paths:
             footprint.add(TESTED, resolve_path(footprint, name), is_inheritable)
@@ -288,6 +340,9 @@ class Observer:
         """Record a path that a library passes to `os.fsencode` or `os.path.expanduser`, since it may open it in C."""
         library = str(frame.f_globals.get("__name__")).partition(".")[0]
         if library in sys.stdlib_module_names:
+            return
+        if _URL.match(os.fsdecode(name)):
+            self._record_mark(frame, SERVER)
             return
 
         for footprint, is_inheritable in self._find_footprints(frame):

@@ -12,10 +12,14 @@ from ...sources.modules import is_own
 _PACKAGE: Final = __name__.partition(".")[0]
 # The modules of Penstock that have this global call the user's function, which may itself belong to a library.
 _CALLER_MARKER: Final = "CALLS_USER_CODE"
-# What these modules and functions do with files is no input: logs, source lines, temporary files and cleaning up.
-_IGNORED_MODULES: Final = frozenset(
-    {"logging", "traceback", "warnings", "inspect", "tempfile", "ctypes.util", "importlib.metadata"}
-)
+# What these modules and functions do is no input: logs and traces, source lines, temporary files, questions about the
+# system, and cleaning up. A package stands for its modules too.
+_IGNORED_MODULES: Final = frozenset({
+    "logging", "opentelemetry", "sentry_sdk", "traceback", "warnings", "inspect", "tempfile", "platform", "ctypes.util",
+    "importlib.metadata", "multiprocessing.resource_tracker",
+})  # fmt: skip
+# The user's code uses a client of its own if it has called one of these parts of Penstock.
+_CLIENT_PARTS: Final = ("client", "executor", "adapters", "compute.tasks.task")
 _IGNORED_FUNCTIONS: Final = frozenset({"rmtree", "realpath"})
 _SYSTEM_DIRECTORIES: Final = (
     "proc",
@@ -33,8 +37,7 @@ _SYSTEM_DIRECTORIES: Final = (
 )
 _LIBRARY_PREFIXES: Final = (
     *(f"/{name}/" for name in _SYSTEM_DIRECTORIES),
-    *(os.path.expanduser(f"~/{name}/") for name in (".cache", ".config/matplotlib", ".matplotlib", "Library/Caches")),
-    *(os.path.join(prefix, "") for prefix in (sys.prefix, sys.base_prefix, os.environ.get("XDG_CACHE_HOME")) if prefix),
+    *(os.path.join(prefix, "") for prefix in (sys.prefix, sys.base_prefix)),
 )
 _LIBRARY_PARTS: Final = ("/site-packages/", "/dist-packages/", "/__pycache__")
 
@@ -70,6 +73,7 @@ def origin_of(frame: FrameType | None) -> Origin:
     has_user = False  # One of the frames so far is the user's code.
     is_importing = False  # The outermost of the user's frames was run by an import, and not by other code of the user.
     is_cached = False  # One of the frames runs only once for many calls, as an import or a cached function does.
+    is_in_task = False  # The frames so far are an asyncio task, for which the code that runs the loop does not act.
     while frame is not None:
         namespace = frame.f_globals
         function = frame.f_code.co_name
@@ -82,12 +86,14 @@ def origin_of(frame: FrameType | None) -> Origin:
         elif module.startswith(f"{_PACKAGE}."):
             if _CALLER_MARKER in namespace:
                 break
-            if not has_user:
+            if not has_user and not is_in_task:
                 return Origin.NOBODY
+        elif module == "asyncio.events":
+            is_in_task = True
         elif is_user_namespace(namespace):
             has_user = True
             is_importing = False
-        elif not has_user and (module in _IGNORED_MODULES or function in _IGNORED_FUNCTIONS):
+        elif not has_user and (_is_ignored(module) or function in _IGNORED_FUNCTIONS):
             return Origin.NOBODY
 
         has_lru_cache = type(namespace.get(function)).__name__ == "_lru_cache_wrapper"
@@ -100,6 +106,26 @@ def origin_of(frame: FrameType | None) -> Origin:
     if is_cached:
         return Origin.KEPT
     return Origin.CALL
+
+
+def _is_ignored(module: str) -> bool:
+    return module in _IGNORED_MODULES or module.partition(".")[0] in _IGNORED_MODULES
+
+
+def find_client_user(frame: FrameType | None) -> FrameType | None:
+    """Return the frame of the user's code for which a client makes a request, or None if the worker makes it.
+
+    The requests of `current_job()`, such as those that save a step, are the worker's.
+    """
+    entry = ""  # the outermost module of Penstock so far
+    while frame is not None:
+        module = str(frame.f_globals.get("__name__"))
+        if module.startswith(f"{_PACKAGE}."):
+            entry = module.removeprefix(f"{_PACKAGE}.")
+        elif is_user_namespace(frame.f_globals):
+            return frame if entry.startswith(_CLIENT_PARTS) else None
+        frame = frame.f_back
+    return None
 
 
 @lru_cache(maxsize=10_000)

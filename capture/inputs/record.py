@@ -15,7 +15,7 @@ import stat
 import sys
 import time
 import zlib
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from functools import lru_cache
 from hashlib import file_digest, sha256
@@ -29,6 +29,11 @@ from ..code.variables import LIBRARY_PATH, MISSING, digest_of_text
 # The kinds of inputs. For TESTED, the call has only asked whether a path exists. For MEASURED it has used `stat`, and
 # for ALLOWED `os.access`. The name of a LISTED input is a directory, a null character and a glob pattern.
 READ, WRITTEN, TESTED, MEASURED, LISTED, VARIABLE, LIBRARY, LINK, ALLOWED = range(9)
+# There are three kinds of outputs. The call has replaced a WRITTEN file. It may have kept some contents of an UPDATED
+# file. The stamp of an APPENDED file has only the start and the end of the bytes by which it grew during the call.
+UPDATED, APPENDED = range(9, 11)
+OUTPUTS: Final = frozenset({WRITTEN, UPDATED, APPENDED})
+VERSION: Final = 1  # Records up to 0.10.0 have no version. They do not show the use of a server or of the date.
 DIRECTORY = b"directory"
 FILE = b"file"
 UNREADABLE = b"unreadable"
@@ -37,9 +42,6 @@ SMALL_BYTES: Final = 1 << 20
 _END: Final = b"\0inputs"  # No pickle ends like this.
 IN_PATH: Final = "PATH, at the program "  # With this prefix, a VARIABLE stands for the place of that program.
 IN_LIBRARY_PATH: Final = "LD_LIBRARY_PATH, at the library "
-UNWATCHED: Final = "whatever is used by "  # With this prefix, a VARIABLE stands for code that no hook sees into.
-HIDING: Final = f"{UNWATCHED}the reads of "  # Such code may read files unseen, which `files=` can declare.
-APPENDED: Final = "the end of "  # The name of a file to which the call has appended follows this prefix.
 FROM_SETUP: Final = "of `setup`, "  # The name of a variable follows, which the program may override.
 DRAWN: Final = "the random numbers of "  # A package and a constant of `state.seeds` follow this prefix.
 ALL_RANKS: Final = "the inputs of all ranks"  # Stored records of MPI batches without this mark have one rank's inputs.
@@ -49,8 +51,6 @@ JOB_SIZE_WARNING: Final = (
     "a call does not get the whole batch job, so variables such as SLURM_NTASKS, and mpiexec or srun without a number, "
     "may give it only one rank: write the number, as in `srun -n 8`, or `mpiexec -n 8` for the call's own nodes"
 )
-IN_SUBPROCESS = f"{UNWATCHED}its subprocesses"
-IN_COMPILED = f"{UNWATCHED}its compiled code"
 
 Stamp = tuple[int, int, int, int]  # a file's size, modification time, change time and inode
 # An equal stamp proves that a file is unchanged. Otherwise the digest decides, and an empty digest matches nothing.
@@ -68,14 +68,24 @@ class Record(NamedTuple):
     is_incomplete: bool  # true if the call may have read more files than could be listed
     setup: str = ""  # the digest of the commands that have prepared the node, which may choose compiled libraries
     of_setup: bytes = b""  # the packed record of the files that these commands have used, unless they only assign
+    version: int = 0
+    ambient: Sequence[str] = ()  # the fields of `Ambient`
 
     def pack(self) -> bytes:
         return zlib.compress(msgpack.packb(self, unicode_errors="surrogateescape"), 1)
 
     @classmethod
     def unpack(cls, data: bytes) -> Record:
+        """Unpack a record. Up to 0.10.0, a call that had used nothing left no record, for which `data` is empty."""
+        if not data:
+            return cls((), "", "", "", False)
         fields = msgpack.unpackb(zlib.decompress(data), use_list=False, unicode_errors="surrogateescape")
         return cls(*fields[: len(cls._fields)])
+
+
+def pack_unobserved() -> bytes:
+    """Return the record of a call in `penstock.testing`, which observes no inputs."""
+    return Record(((VARIABLE, ALL_RANKS, (None, MISSING)),), "", "", "", False, version=VERSION).pack()
 
 
 def with_trailer(pickled: bytes, record: bytes) -> bytes:
@@ -99,6 +109,12 @@ def status_of(path: str | int) -> os.stat_result | None:
         return os.stat(path)
     except OSError, ValueError:
         return None
+
+
+def size_of(path: str) -> int:
+    """Return the size of a file, or 0 if it is missing."""
+    status = status_of(path)
+    return 0 if status is None else status.st_size
 
 
 def stamp_in(status: os.stat_result) -> Stamp:
@@ -163,6 +179,35 @@ def _state_of_contents(path: str, status: os.stat_result, hashes: bool) -> State
     return stamp, b""
 
 
+def state_of_output(kind: int, path: str) -> State:
+    """Return the state of a file that is WRITTEN or UPDATED. The latter always shows its size, for `has_only_grown`."""
+    stamp, digest = state_of(kind, path)
+    if kind == UPDATED and stamp is None and os.path.isfile(path):
+        return (size_of(path), 0, 0, 0), digest
+    return stamp, digest
+
+
+def state_of_range(path: str, start: int, end: int) -> State:
+    """Return the state of the bytes from `start` to `end` of a file. Of a long range, only the last part counts."""
+    position = max(start, end - HASHED_BYTES)
+    range_hash = sha256()
+    try:
+        with open(path, "rb") as file:
+            file.seek(position)
+            while position < end and (data := file.read(min(SMALL_BYTES, end - position))):
+                range_hash.update(data)
+                position += len(data)
+    except OSError:
+        return (start, end, 0, 0), UNREADABLE if os.path.exists(path) else MISSING
+    return (start, end, 0, 0), range_hash.digest()[:16]
+
+
+def has_only_grown(path: str, state: State) -> bool:
+    """Return whether an UPDATED file still starts with its recorded contents."""
+    stamp, digest = state
+    return stamp is not None and size_of(path) > stamp[0] and state_of_range(path, 0, stamp[0])[1] == digest
+
+
 def state_of_mapped(path: str) -> object:
     """Return a value that changes when a file is written through a map, which does not always change its times."""
     if (status := status_of(path)) is not None and status.st_size < SMALL_BYTES:
@@ -173,6 +218,9 @@ def state_of_mapped(path: str) -> object:
 def is_unchanged(kind: int, name: str, state: State) -> bool:
     """Return whether a file or a listing still has this state."""
     stamp, digest = state
+    if stamp is not None and kind == APPENDED:
+        start, end, _, _ = stamp
+        return state_of_range(name, start, end) == state
     if stamp is not None:
         size = stamp[0]
         status = status_of(name)

@@ -13,32 +13,34 @@ import socket
 import sys
 import threading
 import time
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextvars import ContextVar
 from functools import lru_cache
 from itertools import islice
 from typing import Any, Final, NamedTuple
 
 from ...common.system import system
-from ...protocol.reuse import DECLARES_FILES, VERSIONED
+from ...protocol.reuse import unpack_record_options
 from ...sources.modules import own_path
+from ..code.surroundings import matching_files
 from ..code.variables import MISSING, SETUP, SETUP_FILES
+from .ambient import LOCALE_VARIABLES, has_locale, read_ambient
 from .footprint import Footprint, Inputs
-from .libraries import find_compiled_files, find_unwatched_libraries, libraries_of
+from .libraries import SERVER_CLIENTS, find_compiled_files, find_unwatched_libraries, libraries_of
 from .objects import NUMBERS, Findings, hash_user_state
 from .observer import Observer, resolve_path
 from .origins import is_data
 from .record import (
     APPENDED,
-    HIDING,
-    IN_COMPILED,
     IN_LIBRARY_PATH,
-    IN_SUBPROCESS,
     LIBRARY,
+    LISTED,
     MEASURED,
+    OUTPUTS,
     READ,
     UNKNOWN,
     VARIABLE,
+    VERSION,
     WRITTEN,
     Record,
     State,
@@ -48,6 +50,7 @@ from .record import (
     state_of_mapped,
     status_of,
 )
+from .unchecked import CHILDREN, DATE, EARLIER_RELEASE, IN_COMPILED, IN_LIBRARY, IN_SUBPROCESS, SERVER
 
 BETWEEN_MAX: Final = 1_000  # the most inputs that are recorded between two recorded calls
 CACHED_MAX: Final = 1_000
@@ -71,9 +74,12 @@ class Recording:
     strings: Iterable[str] = ()  # the strings in the function's constants and globals
     unwatched_code: tuple[str, ...] = ()  # the names of the code that may read files unseen
     mapped: frozenset[str] = frozenset()  # the files to which the call can write through a global
+    has_connection = False  # whether a connection of the user's code was open at the start
+    output_sizes: Mapping[str, int] = {}  # the sizes of the outputs that were open at the start
 
     def __init__(self, key: str) -> None:
         self.key = key
+        self.options = unpack_record_options(key)
 
 
 class _FunctionFindings(NamedTuple):
@@ -102,7 +108,6 @@ class Recorder:
         self._between: Footprint | None = None  # what start hooks and calls without reuse have used
         self._inherited: Inputs = {}
         self._argument_inputs: Inputs = {}  # the files that arguments have named, and that may have stayed in memory
-        self._shared_outputs: list[str] = []  # the files that the initializer has opened for the calls to write to
         self._absolute: set[str] = set()  # the inherited paths that were not given relative to the project
         self._fills = 0  # how often the inherited inputs have changed
         self._is_spoiled = False  # true once a file in `_argument_inputs` was seen in two different states
@@ -135,7 +140,8 @@ class Recorder:
         """
         # What was used while the call was loaded belongs to the initializer, so all later calls inherit it.
         if recording.footprint is not None:
-            self._inherit_from_initializer(recording.footprint)
+            recording.footprint.inheritable.update(recording.footprint.inputs)
+            self._inherit(recording.footprint)
             recording.footprint = None
 
         # Later calls also inherit what was used since the last recorded call, such as by start hooks.
@@ -155,6 +161,8 @@ class Recorder:
 
         recording.started_s = time.perf_counter()
         recording.modules = modules
+        recording.has_connection = self._observer.connections.is_any_open()
+        recording.output_sizes = self._observer.open_outputs.measure()
 
         # Note the first state of each memory-mapped file, so that a write through the map can be noticed.
         if recording.mapped:
@@ -164,12 +172,16 @@ class Recorder:
         if self._compiled or find_unwatched_libraries(modules, len(sys.modules)):
             self._add_constant_files(recording)
 
-    def _inherit_from_initializer(self, footprint: Footprint) -> None:
-        """Let all later calls inherit the initializer's inputs, and remember the outputs that it has left open."""
-        if outputs := (*footprint.written, *footprint.appended):
-            self._shared_outputs += _filter_open_files(path for path in outputs if not path.endswith(".log"))
-        footprint.inheritable.update(footprint.inputs)
-        self._inherit(footprint)
+    def add_declared(self, recording: Recording, patterns: Sequence[str]) -> None:
+        """Record the files that a task declares, and the listings that would show a new one. Raises InvalidArgument."""
+        footprint = self._ensure_footprint(recording)
+        directory = os.getcwd()
+        for path in matching_files(patterns, directory):
+            footprint.add_declared(READ, path)
+
+        for pattern in map(os.path.expanduser, patterns):
+            footprint.add_declared(LISTED, f"{directory}\0{pattern}")
+            footprint.add_declared(LISTED, f"{directory}\0{os.path.join(pattern, '**')}")
 
     def _search_functions(self, key: str, functions: Sequence[Any]) -> _FunctionFindings:
         """Search the functions of a call, and cache the result for the other calls with the same key."""
@@ -183,7 +195,7 @@ class Recorder:
         return result
 
     def record(self, recording: Recording, is_final: bool = True) -> bytes:
-        """Return the packed record of what a call has used so far, or b"" if that is nothing.
+        """Return the packed record of what a call has used so far.
 
         `is_final` is false if the call is not over, so that its outputs may still change.
         """
@@ -200,22 +212,27 @@ class Recorder:
             self._scan_compiled()
 
         self._add_unseen_inputs(recording)
+        self._add_open_outputs(recording)
+        marks = self._list_marks(recording)
+        if self._observer.has_set_locale or has_locale():
+            variables = self._observer.describe_variables(LOCALE_VARIABLES)
+            recording.earlier_inputs = variables | (recording.earlier_inputs or {})
 
         # A call that has used nothing of its own has the same record as the earlier calls of its kind.
         if recording.footprint is None and recording.earlier_inputs is None and not recording.is_incomplete:
-            key = (recording.key, recording.modules, recording.unwatched_code, counts)
+            key = (recording.key, recording.modules, marks, counts)
             if (packed := self._cached_records.get(key)) is None:
                 with self._lock:
                     if len(self._cached_records) >= CACHED_MAX:
                         self._cached_records = {}
-                    packed = self._pack_record(recording, {})
+                    packed = self._pack_record(recording, {}, marks)
                     self._cached_records[key] = packed
             return packed
 
         footprint = self._ensure_footprint(recording)
         call_inputs = footprint.collect_inputs(footprint.may_write, is_final)
         with self._lock:
-            return self._pack_record(recording, call_inputs)
+            return self._pack_record(recording, call_inputs, marks)
 
     def resume(self, recording: Recording, packed: bytes) -> None:
         """Add the inputs and outputs in the packed record of an earlier attempt, or of another rank of the same job."""
@@ -230,11 +247,16 @@ class Recorder:
                     footprint.absolute.add(name.partition("\0")[0])
                 # A listing of "." becomes a listing of the project's directory itself.
                 name = os.path.join(self.project, name).replace("/.\0", "\0")
-            if kind == WRITTEN:
-                footprint.write(name)
+            stamp, _ = state
+            if kind == APPENDED and stamp is not None:
+                footprint.append(name, start=stamp[0])
+            elif kind in OUTPUTS:
+                footprint.write(name, replaces=kind == WRITTEN)
             else:
                 earlier_inputs[kind, name] = state
 
+        if record.version < VERSION:
+            earlier_inputs[VARIABLE, EARLIER_RELEASE] = None, MISSING
         recording.earlier_inputs = earlier_inputs
         recording.is_incomplete = recording.is_incomplete or record.is_incomplete
 
@@ -337,16 +359,13 @@ class Recorder:
         """
         footprint = recording.footprint
         has_seen_subprocess = footprint is not None and (VARIABLE, IN_SUBPROCESS) in footprint.inputs
-        if system.has_children() and not has_seen_subprocess:
-            recording.unwatched_code = recording.unwatched_code or ("its child processes",)
+        if self._observer.has_started_children and system.has_children() and not has_seen_subprocess:
+            recording.unwatched_code = recording.unwatched_code or (CHILDREN,)
         if footprint is not None and footprint.has_database:
             recording.unwatched_code = recording.unwatched_code or ("sqlite3",)
-        # The call may have read whole directories. If these are too large to record, the record is incomplete, unless
-        # the call declares its files with `files=`.
-        if footprint is not None and footprint.hides_reads:
-            is_complete = footprint.add_directories()
-            if not is_complete and DECLARES_FILES not in recording.key:
-                recording.is_incomplete = True
+        # The call may have read whole directories. If these are too large to record, the record is incomplete.
+        if footprint is not None and footprint.hides_reads and not footprint.add_directories():
+            recording.is_incomplete = True
 
         self._add_constant_files(recording)
         # Unwatched or compiled code may have written the files that the call has named, or read the directories.
@@ -360,6 +379,25 @@ class Recorder:
                 self._mapped[path] = None  # None marks a file that has changed.
                 # No file matches the state UNKNOWN, so a result with this input is never reused.
                 recording.earlier_inputs = {**(recording.earlier_inputs or {}), (MEASURED, path): UNKNOWN}
+
+    def _add_open_outputs(self, recording: Recording) -> None:
+        """Record the open files that have grown during a call."""
+        open_outputs = self._observer.open_outputs
+        for path, size in open_outputs.measure().items():
+            start = recording.output_sizes.get(path, open_outputs.first_sizes.get(path, 0))
+            if size > start:
+                self._ensure_footprint(recording).append(path, start)
+
+    def _list_marks(self, recording: Recording) -> tuple[str, ...]:
+        """Return the marks for the unchecked things that a call may have used without an event."""
+        marks = [SERVER if name in SERVER_CLIENTS else IN_LIBRARY + name for name in recording.unwatched_code]
+        if recording.has_connection or self._observer.connections.is_any_open():
+            marks.append(SERVER)
+        if self._compiled and self._has_compiled():
+            marks.append(IN_COMPILED)
+        if not self._observer.sees_date:
+            marks.append(DATE)
+        return tuple(marks)
 
     def _inherit(self, footprint: Footprint) -> None:
         """Let later calls inherit the inputs that a call may have left in memory.
@@ -395,7 +433,7 @@ class Recorder:
         new_inputs: Inputs = {}
         for key, state in footprint.collect_inputs(may_have_written=True, is_final=False).items():
             kind, name = key
-            if kind == WRITTEN or key in self._inherited or name.startswith(self._private_prefix):
+            if kind in OUTPUTS or key in self._inherited or name.startswith(self._private_prefix):
                 continue
             if has_changed_objects or key in footprint.inheritable:
                 new_inputs[key] = state
@@ -424,9 +462,8 @@ class Recorder:
                     self._compiled[READ, path] = UNKNOWN if is_replaced else state_of(READ, path)
                     self._cached_records = {}
 
-    def _pack_record(self, recording: Recording, call_inputs: Inputs) -> bytes:
-        """Return the packed record of a call's own inputs and those that it inherits, or b"" if there is nothing."""
-        all_inputs = dict(call_inputs)
+    def _pack_record(self, recording: Recording, call_inputs: Inputs, marks: Iterable[str]) -> bytes:
+        """Return the packed record of a call's own inputs and marks, and of the inputs that it inherits."""
         absolute = {*self._absolute}
         if recording.footprint is not None:
             absolute |= recording.footprint.absolute
@@ -436,10 +473,10 @@ class Recorder:
             recording.earlier_inputs or {},
             {key: self._argument_inputs[key] for key in call_inputs if key in self._argument_inputs},
         ]
-        if VERSIONED not in recording.key:  # With the option `version`, libraries and compiled code do not count.
+        if not recording.options.is_versioned:  # With the option `version`, libraries and compiled code do not count.
             older_inputs += [libraries_of(recording.modules, len(sys.modules)), self._compiled]
 
-        all_inputs = call_inputs | self._make_markers(recording)
+        all_inputs = call_inputs | {(VARIABLE, mark): (None, MISSING) for mark in marks}
         self._merge_older_inputs(all_inputs, older_inputs)
 
         # Make the paths relative unless they were given as absolute, and leave out the pool's own files.
@@ -450,35 +487,20 @@ class Recorder:
                 inputs.append((kind, name if was_absolute else self._make_relative(name), state))
 
         setup = os.environ.get(SETUP, "")
-        if not setup and not inputs and not recording.is_incomplete:
-            return b""
         of_setup = bytes.fromhex(os.environ.get(SETUP_FILES, ""))
-        return Record((*inputs,), self.project, _host(), sys.prefix, recording.is_incomplete, setup, of_setup).pack()
-
-    def _make_markers(self, recording: Recording) -> Inputs:
-        """Return markers, in the form of variables, for what cannot be checked: appending, and unwatched code."""
-        markers: Inputs = {}
-        appended = [*self._shared_outputs]
-        if recording.footprint is not None:
-            appended += recording.footprint.appended
-        if files := sorted(filter(os.path.isfile, appended)):  # Only the first such file gets a marker.
-            markers[VARIABLE, APPENDED + os.path.basename(files[0])] = None, MISSING
-
-        if DECLARES_FILES not in recording.key:
-            for name in recording.unwatched_code:
-                markers[VARIABLE, HIDING + name] = None, MISSING
-        if self._has_compiled():
-            markers[VARIABLE, IN_COMPILED] = None, MISSING
-        return markers
+        ambient = recording.options.ambient or read_ambient()
+        fields = self.project, _host(), sys.prefix, recording.is_incomplete, setup, of_setup, VERSION, ambient
+        return Record((*inputs,), *fields).pack()
 
     def _merge_older_inputs(self, all_inputs: Inputs, older_inputs: Iterable[Inputs]) -> None:
         """Add the older inputs to `all_inputs`, except the files that the call has written.
 
         An input that was seen in two versions gets an unknown state, so that the result is not reused.
         """
+        outputs = {name for kind, name in all_inputs if kind in OUTPUTS}
         for inputs in older_inputs:
             for (kind, name), older_state in inputs.items():
-                if (WRITTEN, name) in all_inputs:
+                if name in outputs:
                     continue
                 state = all_inputs.setdefault((kind, name), older_state)
                 if state != older_state and not _is_same_version(state, older_state):
@@ -506,12 +528,6 @@ def _filter_existing_paths(strings: Iterable[str]) -> list[str]:
     """Return the strings that name existing files or directories, except those that have only dots and slashes."""
     names = [name for name in strings if name.strip("./") and "\0" not in name and len(name) < PATH_MAX]
     return [name for name in names if status_of(os.path.expanduser(name))]
-
-
-def _filter_open_files(paths: Iterable[str]) -> list[str]:
-    """Return those files that this process has open."""
-    open_inodes = {(status.st_dev, status.st_ino) for status in map(status_of, system.descriptors()) if status}
-    return [path for path in paths if (status := status_of(path)) and (status.st_dev, status.st_ino) in open_inodes]
 
 
 @lru_cache(maxsize=1)

@@ -10,8 +10,10 @@ import logging
 import warnings
 import weakref
 from collections.abc import Callable, Mapping, Sequence
+from sys import audit
 from typing import Any
 
+from ...common.audit_hook import REQUEST_EVENT
 from ...common.errors import Closed, InvalidArgument, PenstockError
 from ...common.sockets.shared_context import ContextShare
 from ..session.merging import Submission
@@ -118,6 +120,7 @@ class AsyncConnection(BaseConnection):
         If the asyncio task is cancelled, CancelledError is raised inside the generator.
         """
         self.check_loop()
+        audit(REQUEST_EVENT)
         try:
             step = next(steps)
             while True:

@@ -17,8 +17,10 @@ import math
 import sys
 import threading
 from collections.abc import Callable, Mapping, Sequence
+from sys import audit
 from typing import Any
 
+from ...common.audit_hook import REQUEST_EVENT
 from ...common.errors import Closed, PenstockError
 from ..session.merging import Submission
 from ..session.request import OneWayRequest, Request
@@ -130,6 +132,7 @@ class Connection(BaseConnection):
     def run[T](self, steps: Steps[T]) -> T:
         """Run a generator of requests and waits in this thread, and return its result. The lock must not be held."""
         notice_fork()
+        audit(REQUEST_EVENT)
         try:
             step = next(steps)
             while True:

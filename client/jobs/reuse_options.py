@@ -1,6 +1,7 @@
-"""Checks the options `reuse` and `version`."""
+"""Checks the options `reuse`, `version` and `files`."""
 
-from collections.abc import Sequence
+import os
+from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
 from ...common.errors import InvalidArgument, shown
@@ -8,6 +9,7 @@ from ...common.library_values import to_built_in
 from ...common.units import Duration, duration_ms
 from ...protocol.limits import DELAY_MAX_MS
 from ...protocol.queue_options import Options
+from ..types.checks import check_list
 
 ANY_AGE_MS: Final = DELAY_MAX_MS  # `reuse=True` takes any result that the queue still has.
 _DEFAULTS: Final = Options()
@@ -30,7 +32,7 @@ def reuse_ms_of(reuse: bool | Duration | None) -> int | None:
         return ANY_AGE_MS if reuse else None
     if not (age_ms := duration_ms(reuse, "reuse")):
         raise InvalidArgument(f"reuse is {shown(reuse)}", 'give True, or a duration such as "30d"')
-    return min(age_ms, ANY_AGE_MS)
+    return min(age_ms, ANY_AGE_MS - 1)  # Even the greatest age is a declaration, which `True` is not.
 
 
 def check_version(version: object, has_reuse: bool) -> None:
@@ -39,6 +41,16 @@ def check_version(version: object, has_reuse: bool) -> None:
         raise InvalidArgument(
             f"version={shown(version)} cannot be used", 'give a string, as in reuse="30d", version="2"'
         )
+
+
+def read_patterns(files: Iterable[Any] | None) -> list[str] | None:
+    """Return the patterns in the option `files` as strings, or None without that option. Raises InvalidArgument."""
+    if files is None:
+        return None
+    patterns = check_list(files, "files", 'paths or patterns, such as ["data/*.csv"]')
+    if invalid := [pattern for pattern in patterns if not isinstance(pattern, str | os.PathLike)]:
+        raise InvalidArgument(f"files has {shown(invalid[0])}", 'give paths or patterns, such as ["data/*.csv"]')
+    return [*map(os.fspath, patterns)]
 
 
 def retention_options(ages_ms: Sequence[int | None]) -> dict[str, Any]:

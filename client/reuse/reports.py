@@ -7,7 +7,6 @@ from collections import Counter
 from collections.abc import Iterable
 from typing import Final
 
-from ...capture.inputs.record import APPENDED, HIDING, UNWATCHED
 from ...common.warnings import print_if_hidden
 from ...protocol.job_status import JobStatus
 from ...protocol.reuse import Stored
@@ -20,6 +19,7 @@ EXPLAIN_VARIABLE: Final = "PENSTOCK_EXPLAIN_REUSE"
 NAMED_MAX: Final = 3  # the most changed parts that the summary names
 FORCED: Final = "forced"
 CHANGED: Final = "changed: "  # The start of the state of a call whose input has changed. The input follows.
+UNCHECKED: Final = "unchecked: "  # The same for a result that needs a declaration. The explanation follows.
 UNFIT: Final = "the unfinished job of an equal call has other needs or limits, a lower priority or a later start"
 ONE_RANK: Final = "the stored result of this MPI batch task lacks a record of the files that all ranks have read"
 _REASONS: Final = {
@@ -47,10 +47,9 @@ class Tally:
 
     def __init__(self, name: str) -> None:
         self.changed: list[str] = []
-        # The inputs of reused results and checkpoints that cannot be checked. Each name has a prefix for its kind.
-        self.unwatched: set[str] = set()
+        self.remarks: set[str] = set()  # what the user has to know about the reused results and checkpoints
         self.continued = 0  # how many of the calls that run get saved values, such as a checkpoint
-        self.dropped: set[str] = set()  # the changed inputs because of which checkpoints were dropped
+        self.dropped: set[str] = set()  # the reasons for which checkpoints were dropped
         self.ended: Counter[str] = Counter()  # the final statuses of the calls that had to run
         self.name = name
         self._states: Counter[str] = Counter()  # the number of calls in each state; see `add`
@@ -75,6 +74,10 @@ class Tally:
     @property
     def reused(self) -> int:
         return self._states[Stored.DONE]
+
+    @property
+    def has_unchecked(self) -> bool:
+        return any(state.startswith(UNCHECKED) for state in self._states)
 
     def report(self) -> None:
         """Tell the user the counts, such as "197 reused, 3 to run"."""
@@ -120,29 +123,17 @@ class Tally:
             suffix = " and more" if len(self.changed) > NAMED_MAX else ""
             reasons.append(f"changed since the last run: {', '.join(self.changed[:NAMED_MAX])}{suffix}")
 
-        # Name the files that calls have appended to (APPENDED), the code with inputs that Penstock cannot observe
-        # (UNWATCHED), and the code that reads files where Penstock cannot see it (HIDING).
-        if self.reused and (files := self._format_unwatched(APPENDED)):
-            reasons.append(f"reused calls do not append to {files} again")
-        if code := self._format_unwatched(UNWATCHED):
-            reasons.append(f"Penstock cannot see all inputs of {code}: if you have changed one, pass reuse=False")
-        if code := self._format_unwatched(HIDING):
-            reasons.append(f"Penstock cannot see all files read by {code}: pass them as arguments, or declare files=")
+        reasons += [state.removeprefix(UNCHECKED) for state in states if state.startswith(UNCHECKED)]
+        reasons += sorted(self.remarks)
         if self.dropped:
-            reasons.append(f"a checkpoint was dropped, because this has changed: {min(self.dropped)}")
+            reasons.append(f"a checkpoint was dropped, because {min(self.dropped)}")
         return reasons
 
     def print_summary(self, counts: str, reasons: Iterable[str]) -> None:
         if self._states:
             log_or_print(text := f"{self.name}: {counts}" + "".join(f" ({reason})" for reason in reasons))
-            if self.unwatched and log.level <= logging.INFO and (log.hasHandlers() or log.disabled):
+            if self.remarks and log.level <= logging.INFO and (log.hasHandlers() or log.disabled):
                 print_if_hidden(log, logging.INFO, text)
-
-    def _format_unwatched(self, prefix: str) -> str:
-        """Return the names in `unwatched` that have this prefix, as a phrase such as "a and b", or else ""."""
-        marks = (name for name in self.unwatched if name.startswith(HIDING) == (prefix == HIDING))
-        names = sorted(name.removeprefix(prefix) for name in marks if name.startswith(prefix))
-        return " and ".join(names if len(names) <= NAMED_MAX else [names[0], "others"])
 
 
 class Total(Tally):

@@ -3,15 +3,15 @@
 import logging
 import os
 import time
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass
 from hashlib import sha256
-from typing import Any, Final
+from typing import Any, Final, Protocol
 from weakref import WeakValueDictionary
 
 from ...capture.fingerprint import ArgumentDigest, Parts, digest_of_parts
-from ...capture.inputs.checks import InputCheck, Viewpoint, setup_warning
+from ...capture.inputs.checks import InputCheck, Viewpoint
 from ...capture.inputs.record import ALL_RANKS, Record
 from ...common.errors import AlreadyExists, PermissionDenied
 from ...common.units import duration_text
@@ -32,7 +32,7 @@ from ..messages.in_order import args_of
 from ..messages.producer import BaseProducer
 from ..session.request import Request
 from .last_run import compare_with_last_run
-from .reports import CHANGED, FORCED, ONE_RANK, UNFIT
+from .reports import CHANGED, FORCED, ONE_RANK, UNCHECKED, UNFIT
 
 log = logging.getLogger("penstock")
 
@@ -42,6 +42,16 @@ SKEW_MS: Final = 1_000  # the tolerance for due times, because the broker has an
 
 # A job's needs and limits, its priority, and the milliseconds until it is due.
 Terms = tuple[Sequence[int | None], int, float]
+
+
+class InterruptedRun(Protocol):
+    """Says which jobs of a study belong to the run that this one continues. `ScriptRun` explains the members."""
+
+    @property
+    def started_s(self) -> float: ...
+    def has_result(self, offset: int) -> bool: ...
+    def take_result(self, offset: int) -> None: ...
+    def has_checkpoint(self, offset: int) -> bool: ...
 
 
 @dataclass(slots=True)
@@ -57,12 +67,11 @@ class ReusableCall:
     state: str = FORCED  # what was stored for the call
     offset: Any = None  # the offset of the call's job, once it has one
     has_saved: bool = False  # true if an earlier job has left saved values, with which a study can continue
-    has_record: bool = False  # whether the earlier job has a record of its inputs
-    has_all_ranks: bool = False  # whether that record is known to have the inputs of all ranks of an MPI batch
+    has_all_ranks: bool = False  # whether the earlier job's record has the inputs of all ranks of an MPI batch
     first: ReusableCall | None = None  # an equal call in the same request, whose job this call joins
     outdated: int | None = None  # the offset of an earlier job whose inputs have changed
     outputs: Sequence[str] = ()  # the files that this earlier job has written
-    dropped: str = ""  # the changed input because of which saved values cannot be used
+    dropped: str = ""  # why saved values cannot be used
 
     def drop_result(self, reason: str) -> None:
         """Make the call run although it has a stored result. `reason` becomes its state."""
@@ -116,7 +125,7 @@ class StoredResults:
 
     def __init__(self, connection: BaseConnection, queue: str) -> None:
         self.queue = queue
-        self.reported: set[str] = set()  # the tasks of which the user has been told that some inputs are not checked
+        self.reported: set[str] = set()  # the tasks of which the user has been told that their results are unchecked
         self._connection = connection
         self._user = ""
         self._checked_ages: set[int] = set()  # the values of `reuse` that were compared with the queue's options
@@ -125,6 +134,8 @@ class StoredResults:
         self._doubts: set[str] = set()  # the warnings that have been shown
         # The function's name, directory and other context in which recorded inputs are checked.
         self.viewpoint = Viewpoint()  # The caller must set this before it calls `find`.
+        self.has_trailers = False  # whether the results are pickles, which carry their records. The caller sets it too.
+        self.run: InterruptedRun | None = None  # Only a study has runs.
         # The futures of the calls that run again, by the files that they are expected to write.
         self.writers: WeakValueDictionary[str, Future[Any]] = WeakValueDictionary()
 
@@ -161,51 +172,78 @@ class StoredResults:
         self._warn_once(f"{name} runs again, because {doubt}")
 
     def check_inputs(self, calls: Sequence[ReusableCall], records: Sequence[bytes]) -> None:
-        """Check whether the inputs of the calls' stored results have changed, and drop the results for which they have.
+        """Drop the calls' stored results whose inputs have changed, or cannot be checked.
 
-        `records` has a packed record for each call, which lists the files and other inputs that its job has used.
+        `records` has a packed record for each call, which lists the files and other inputs that its job has used. An
+        unchecked result is kept if the user has declared it reusable, or if this run continues the one that made it.
         """
         check = InputCheck(self.viewpoint, self._warn_once, self.writers)
-        for call, (changed, outputs) in zip(calls, check.check_records(records), strict=True):
-            call.has_record = True
-            if changed:
-                call.drop_result(CHANGED + changed)
-                call.outputs = outputs
+        continued_offsets = set[int]()
+        reused_records = set[bytes]()
+        for call, record, verdict in zip(calls, records, check.check_records(records), strict=True):
+            is_continued = self.run is not None and self.run.has_result(call.offset)
+            if verdict.changed or (verdict.unchecked and not is_continued):
+                call.drop_result(CHANGED + verdict.changed if verdict.changed else UNCHECKED + verdict.unchecked)
+                call.outputs = verdict.outputs
+                continue
 
-    def check_setup(self, calls: Sequence[ReusableCall]) -> None:
-        """Warn about results and checkpoints without a record, because a run with a `setup` always leaves one."""
-        if self.viewpoint.setup and any(
-            (call.state == Stored.DONE or call.has_saved) and not call.has_record for call in calls
-        ):
-            self._warn_once(setup_warning(self.viewpoint.name, False))
+            reused_records.add(record)
+            if verdict.unchecked:
+                continued_offsets.add(call.offset)
 
-    def _check_saved_inputs(self, earlier_jobs: Sequence[tuple[ReusableCall, int]]) -> Steps[None]:
-        """Drop the results and checkpoints of earlier jobs whose recorded inputs have changed.
+        for record in reused_records:
+            check.give_notices(record)
+        if self.run is not None and continued_offsets:
+            self._continue_run(self.run, continued_offsets)
 
-        `earlier_jobs` pairs each call with the offset of its earlier job. The findings are stored in the calls.
+    def _continue_run(self, run: InterruptedRun, offsets: Iterable[int]) -> None:
+        """Take unchecked results of an interrupted run, and tell the user how old they may be."""
+        for offset in offsets:
+            run.take_result(offset)
+        started = time.strftime("%Y-%m-%d %H:%M", time.localtime(run.started_s))
+        self.viewpoint.remark(
+            f"this continues the interrupted run of {started}, even with results that Penstock cannot check: "
+            "to start over, pass reuse=False"
+        )
+
+    def _check_saved_inputs(self, earlier_jobs: Sequence[tuple[ReusableCall, int]], recorded: set[int]) -> Steps[None]:
+        """Drop the results and checkpoints of earlier jobs whose inputs have changed, or cannot be checked.
+
+        `earlier_jobs` pairs each call with the offset of its earlier job, and `recorded` has the offsets of the jobs
+        that have saved a record. The findings are stored in the calls.
         """
-        records = yield from self._fetch_saved_values(INPUTS, [offset for _, offset in earlier_jobs])
+        records = yield from self._fetch_saved_values(INPUTS, [*recorded])
         # The broker reports the state OTHER_CODE for any job that has saved a value under that name. If the value is
         # True, other code has computed the result, which must not be reused. False only serves to make the broker keep
         # the job's record, so such a job counts as done.
-        flagged_offsets = [offset for call, offset in earlier_jobs if call.state == Stored.OTHER_CODE]
-        other_code_flags = yield from self._fetch_saved_values(OTHER_CODE, flagged_offsets)
+        flagged = [offset for call, offset in earlier_jobs if call.state == Stored.OTHER_CODE and offset in recorded]
+        other_code_flags = yield from self._fetch_saved_values(OTHER_CODE, flagged)
         check = InputCheck(self.viewpoint, self._warn_once, {})  # {} says that no call is expected to write files.
 
         finished_calls = list[ReusableCall]()
         for call, offset in earlier_jobs:
-            call.has_record = offset in records
-            call.has_all_ranks = self.viewpoint.is_mpi_batch and call.has_record and _has_all_ranks(records[offset])
+            record = records.get(offset, b"")
+            call.has_all_ranks = self.viewpoint.is_mpi_batch and _has_all_ranks(record)
             if other_code_flags.get(offset) is False:
                 call.state = Stored.DONE
                 call.offset = offset
             # A checkpoint is checked at once, and the finished results are checked together at the end.
-            if offset in records and call.has_saved:
-                call.dropped = check.check_checkpoint(records[offset])
+            if call.has_saved:
+                call.dropped = self._check_checkpoint(check, offset, record)
                 call.has_saved = not call.dropped
-            elif offset in records and call.state == Stored.DONE:
+            elif call.state == Stored.DONE and not self.has_trailers:
                 finished_calls.append(call)
-        self.check_inputs(finished_calls, [records[call.offset] for call in finished_calls])
+        self.check_inputs(finished_calls, [records.get(call.offset, b"") for call in finished_calls])
+
+    def _check_checkpoint(self, check: InputCheck, offset: int, record: bytes) -> str:
+        """Return why a call must not continue from the values that the job at `offset` has saved, or "" if it may."""
+        verdict = check.check_checkpoint(record)
+        if verdict.changed:
+            return f"this has changed: {verdict.changed}"
+        if verdict.unchecked and not (self.run is not None and self.run.has_checkpoint(offset)):
+            return f"its run has finished, and {verdict.unchecked}"
+        check.give_notices(record)
+        return ""
 
     def _fetch_saved_values(self, name: str, offsets: Sequence[int]) -> Steps[dict[int, Any]]:
         """Return the value that each of these jobs has saved under `name`, by offset. Jobs without one are left out."""
@@ -271,9 +309,8 @@ class StoredResults:
             call.offset = offset if call.state in (Stored.DONE, Stored.UNFINISHED) else None
             call.has_saved = offset in saved
 
-        # Check the jobs that have a record of their inputs.
-        if recorded := {*body["inputs"]}:
-            yield from self._check_saved_inputs([(call, offset) for call, offset, _ in matches if offset in recorded])
+        if earlier_jobs := [(call, offset) for call, offset, _ in matches if offset is not None]:
+            yield from self._check_saved_inputs(earlier_jobs, {*body["inputs"]})
 
     def _accept_results(self, calls: Sequence[ReusableCall]) -> None:
         """Accept the results that the calls reuse. Skip an MPI batch whose record may lack some ranks' inputs."""

@@ -7,15 +7,18 @@ job is never reused.
 
 import os
 from collections.abc import Callable, Sequence
+from hashlib import sha256
 from itertools import repeat
 from typing import Any, Final
 
 from ...capture.fingerprint import ArgumentDigest, Fingerprint, Scope, read_loaded_sources
+from ...capture.inputs.ambient import read_ambient
 from ...capture.inputs.checks import Viewpoint
+from ...capture.inputs.unchecked import Declarations
 from ...capture.objects.digests import Doubt
 from ...protocol import values
 from ...protocol.headers import DIGITS, FROM, FROM_PARENTS, FROM_TEXT, LABELS, POSITIONAL, RECORDED, REUSE, TYPED
-from ...protocol.reuse import DECLARES_FILES, VERSIONED
+from ...protocol.reuse import RecordOptions
 from ..connection.queue_ref import QueueRef
 from ..connection.steps import Steps
 from ..jobs.inputs import identify_parents
@@ -44,9 +47,11 @@ def reuse_header_of(fingerprint: Fingerprint) -> str:
     return fingerprint.digest[:8].hex()
 
 
-def record_key(prefix: bytes, version: str | None, declares_files: bool = False) -> str:
+def record_key(prefix: bytes, reuse: Reuse, view: Viewpoint) -> str:
     """Return the value of the header RECORDED, given the result of `StoredResults.prepare`."""
-    return prefix[-6:].hex() + VERSIONED * (version is not None) + DECLARES_FILES * declares_files
+    # A private pool stands for this program, even on nodes with another time zone.
+    ambient = read_ambient() if view.is_local else None
+    return RecordOptions(prefix[-6:].hex(), reuse.version is not None, *view.declarations, ambient).pack()
 
 
 def identify(
@@ -81,12 +86,21 @@ def identify(
     # Build the prefix that all ids share from the code, the options and the name.
     name = spec.source._job_name or name  # This tells different tasks with one name and `version` apart.
     parts = with_options(fingerprint.parts, spec) | {"the name": name.encode()}
+    if spec.reuse.files:  # The pool records their contents.
+        parts["the option files"] = sha256(os.fsencode("\0".join(spec.reuse.files))).digest()
     prefix, tally.changed = yield from stored.prepare(name, parts, spec.reuse.age_ms)
 
     # Tell the worker which code to expect and to record its inputs, and set the context for checking stored inputs.
-    headers = {REUSE: reuse_header_of(fingerprint), RECORDED: record_key(prefix, spec.source._version)}
-    is_mpi_batch = bool(spec.source.batch and spec.source.collective)
-    stored.viewpoint = Viewpoint(name, os.getcwd(), unwatched=tally.unwatched.add, is_mpi_batch=is_mpi_batch)
+    view = stored.viewpoint = Viewpoint(
+        name,
+        os.getcwd(),
+        remark=tally.remarks.add,
+        is_mpi_batch=bool(spec.source.batch and spec.source.collective),
+        declarations=Declarations(spec.reuse.files is not None, spec.reuse.has_age),
+    )
+    stored.has_trailers = False
+    reuse = spec.reuse._replace(version=spec.source._version)  # The version of an executor's stage does not apply.
+    headers = {REUSE: reuse_header_of(fingerprint), RECORDED: record_key(prefix, reuse, view)}
     # If the arguments come from parent jobs (`spec.inputs`), the ids also depend on these parents.
     prefix += yield from identify_parents(spec.queue, spec.inputs)
     return spec.with_headers(headers), [id_of_call(prefix, digest) for digest in digests], ""
@@ -123,12 +137,11 @@ def submit_reusing(
         submitted = ref, spans, 0  # Reused jobs may have finished at any time, so the log position is 0.
 
     on_reused(tally.reused)
-    # Report what was reused. For a single job, do so only the first time that the task has inputs that cannot be
-    # checked.
-    has_unreported_inputs = tally.unwatched and tally.name not in stored.reported
-    if has_unreported_inputs:
+    # Report what was reused. For a single job, do so only the first time that the task's result is unchecked.
+    is_newly_unchecked = tally.has_unchecked and tally.name not in stored.reported
+    if is_newly_unchecked:
         stored.reported.add(tally.name)
-    if has_unreported_inputs or not is_single:
+    if is_newly_unchecked or not is_single:
         tally.report()
     return submitted
 

@@ -26,6 +26,7 @@ class LoadedCall:
     is_one: bool = False  # Whether that list has a single call of an executor, whose result is the call's value.
     finals: Sequence[bool] = ()  # For each call of an executor, whether its exception rules out a retry.
     named_package: str = ""  # The package of a function that the job names. Other pools may have other versions.
+    files: Sequence[str] = ()  # The patterns of the input files that a pool's task declares.
 
     @property
     def inputs(self) -> list[Any]:

@@ -11,7 +11,6 @@ from operator import attrgetter
 from typing import Any, Final
 
 from ...capture.code.variables import MISSING
-from ...capture.inputs.origins import task_packages
 from ...capture.inputs.record import (
     ALL_RANKS,
     DRAWN,
@@ -24,7 +23,9 @@ from ...capture.inputs.record import (
     Record,
     is_in_batch_job,
 )
-from ...capture.inputs.recorder import Recorder
+from ...capture.inputs.recorder import Recorder, Recording
+from ...capture.inputs.unchecked import Declarations, explain, find_undeclared
+from ...capture.inputs.user_calls import add_task_package
 from ...common.errors import PenstockError
 from ...protocol.headers import RECORDED
 from ...protocol.limits import SAVED_BYTES
@@ -41,9 +42,24 @@ class CallRecorder(Recorder):
 
     def __init__(self, pool_directory: str) -> None:
         super().__init__(os.path.join(pool_directory, ""))
+        self._explained: set[tuple[str, str]] = set()  # each explanation that was given, after the key of its calls
+        self._latest = "", b""  # the key and the record that were examined last
 
     def start_call(self, running: Running, key: str) -> RecordedCall:
         return RecordedCall(self, running, key)
+
+    def explain_once(self, recording: Recording, record: bytes) -> str:
+        """Return why a result is not reusable without a declaration, or "" if it is or if that has been said."""
+        if (recording.key, record) == self._latest:
+            return ""
+        self._latest = recording.key, record
+
+        options = recording.options
+        marks = find_undeclared(Record.unpack(record), Declarations(options.has_files, options.has_age))
+        if not marks or (recording.key, text := explain(marks)) in self._explained:
+            return ""
+        self._explained.add((recording.key, text))
+        return text
 
 
 class RecordedCall:
@@ -51,7 +67,7 @@ class RecordedCall:
 
     __slots__ = ("_recorder", "_recording", "_running")
 
-    def __init__(self, recorder: Recorder, running: Running, key: str) -> None:
+    def __init__(self, recorder: CallRecorder, running: Running, key: str) -> None:
         self._recorder = recorder
         self._running = running
         self._recording = self._recorder.open(key)
@@ -60,12 +76,15 @@ class RecordedCall:
         self._running.record_so_far = None
         self._recorder.close(self._recording)
 
-    def begin(self, function: Any, arguments: Sequence[Any], package: str = "") -> None:
-        """Start to record a call of the user's function with these arguments. `package` is the package of a task."""
+    def begin(self, function: Any, arguments: Sequence[Any], package: str, files: Sequence[str]) -> None:
+        """Start to record a call of the user's function with these arguments.
+
+        `package` and `files` are the package and the declared files of a pool's task.
+        """
         recorder = self._recorder
         running = self._running
         if package:
-            task_packages.add(package)
+            add_task_package(package)
         # The directory of the loaded code bundle is the project's directory.
         if not recorder.project and (entered := programs.entered) is not None:
             recorder.project = entered.bundle.directory
@@ -73,6 +92,8 @@ class RecordedCall:
 
         # The call runs the function, and may depend on what the executor's initializer has done.
         recorder.begin(self._recording, (function, programs.initializer), arguments)
+        if files:
+            recorder.add_declared(self._recording, files)
         running.record_so_far = self._record_so_far  # A job that saves a value stores this record with it.
         # A job that continues from saved values also depends on the inputs of its earlier attempts.
         if any(map(_MAY_HAVE_SAVED, running.metadata)):
@@ -108,12 +129,10 @@ class RecordedCall:
         if is_batch:
             self._mark([ALL_RANKS])
 
-    def store(self, record: bytes) -> None:
-        """Save a record with each job of the call."""
-        record = _fit_record(record)
-        for job in self._running.jobs():
-            if RECORDED in job._headers:
-                job._saved.save_inputs(record, is_final=True)
+    def warn_if_unchecked(self, record: bytes, name: str) -> None:
+        """Tell the user at the first result that its record will not allow reuse, and what to declare."""
+        if self._running.metadata and (text := self._recorder.explain_once(self._recording, record)):
+            self._running.log([f"{NOTE}a later run will compute the results of {name} again, because {text}"])
 
     def _record_so_far(self, comm: Any = None) -> bytes:
         """Return the packed record of the inputs up to now, which is stored with a value that the job saves.
@@ -132,7 +151,7 @@ class RecordedCall:
         return _fit_record(self._recorder.record(self._recording, is_final=False))
 
     def finish(self) -> bytes:
-        """Return the packed record of a call that has returned, or b"" if it has used nothing."""
+        """Return the packed record of a call that has returned."""
         self._record_doubts()
         # A signal may have cut the call short. An input of unknown state keeps the result from being reused.
         if self._running.is_distrusted:
@@ -149,7 +168,15 @@ class RecordedCall:
         with suppress(PenstockError):  # The next run then drops the checkpoint, and says why.
             for job in self._running.jobs():
                 if job._saved._saved_inputs:
-                    job._saved.save_inputs(self._record_so_far() or Record((), "", "", "", False).pack())
+                    job._saved.save_inputs(self._record_so_far())
+
+
+def store_record(running: Running, record: bytes) -> None:
+    """Save a record with each job of a call."""
+    record = _fit_record(record)
+    for job in running.jobs():
+        if RECORDED in job._headers:
+            job._saved.save_inputs(record, is_final=True)
 
 
 def _fit_record(record: bytes) -> bytes:

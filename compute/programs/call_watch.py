@@ -4,7 +4,7 @@ A call's *record* lists the inputs that it has read, such as code and files, so 
 result may be reused.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Any, Protocol
 
 from ...protocol.headers import RECORDED
@@ -13,7 +13,7 @@ from .communicators import warn_of_communicators
 from .copied_generators import Watched, copied_generators
 from .differences import differences
 from .programs import programs
-from .recorded_calls import start_recorded_call
+from .recorded_calls import record_unobserved_call, start_recorded_call
 
 if TYPE_CHECKING:
     from .call_record import RecordedCall
@@ -26,6 +26,7 @@ class Call(Protocol):
     """The fields of a `LoadedCall` that matter here."""
 
     package: str
+    files: Sequence[str]
     is_batch: bool
 
     @property
@@ -33,6 +34,9 @@ class Call(Protocol):
 
     @property
     def inputs(self) -> list[Any]: ...
+
+    @property
+    def name(self) -> str: ...
 
 
 class CallWatch:
@@ -71,7 +75,7 @@ class CallWatch:
         if call.is_batch or RECORDED in running.headers:
             self._recorder = self._recorder or start_recorded_call(self._first)
             if self._recorder is not None:
-                self._recorder.begin(call.function, call.inputs, call.package)
+                self._recorder.begin(call.function, call.inputs, call.package, call.files)
 
         if self._is_pickled:
             self._list_unseeded_draws = programs.watch_draws(running, call.function)
@@ -114,17 +118,20 @@ class CallWatch:
             copied_generators.warn(self._running, self._generators, programs.latest)
         draws = self._list_unseeded_draws()
         if self._recorder is None:
-            return b""
+            return b"" if self._running.origin.pool_directory else record_unobserved_call(self._first)
 
         self._recorder.record_draws(draws)
         if share is not None:
             self._recorder.share(share, call.is_batch)
-        return self._recorder.finish()
+        record = self._recorder.finish()
+        self._recorder.warn_if_unchecked(record, call.name)
+        return record
 
     def store_record(self, record: bytes) -> None:
         """Save the result of `finish` with the call's jobs."""
-        assert self._recorder is not None
-        self._recorder.store(record)
+        from .call_record import store_record  # Imported late to keep startup fast.
+
+        store_record(self._running, record)
 
     def close(self) -> None:
         """Stop watching, and warn of the differences from the submitting program that do not fail a call."""

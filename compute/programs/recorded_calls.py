@@ -33,6 +33,14 @@ def holds_old_inputs() -> bool:
     return bool(_recorders) and _recorders[0].is_stale()
 
 
+def record_unobserved_call(running: Running) -> bytes:
+    """Return the record for a call outside a pool, as in `penstock.testing`, or b"" if its jobs ask for none."""
+    from ...capture.inputs.record import pack_unobserved  # Imported late to keep startup fast.
+
+    is_requested = any(RECORDED in (job.headers or ()) for job in running.metadata)
+    return pack_unobserved() if is_requested else b""
+
+
 def start_recorded_call(running: Running | None) -> RecordedCall | None:
     """Start recording the running call if it runs in a pool, and the result of one of its jobs may be reused."""
     if running is None or not running.origin.pool_directory:

@@ -3,9 +3,7 @@
 from collections.abc import Callable
 from typing import Any
 
-from ...capture.code.variables import MISSING
 from ...capture.fingerprint import Fingerprint, Scope, read_loaded_sources
-from ...capture.inputs.record import ALL_RANKS, VARIABLE, Record
 from ...capture.objects.digests import Doubt
 from ...client.connection import operations
 from ...client.reuse.tasks import fingerprint_of, reuse_header_of
@@ -13,7 +11,7 @@ from ...protocol.headers import REUSE
 from ...protocol.log_lines import NOTE
 from ...protocol.reuse import OTHER_CODE
 from ...protocol.values import pack
-from ..tasks.current_job import Running, running_call
+from ..tasks.current_job import running_call
 from ..tasks.task import Task
 
 # The digests by task or function. Each is computed before the first job, because jobs may fill caches in globals.
@@ -28,10 +26,6 @@ def mark_other_code(function: Task[..., Any] | Callable[..., Any]) -> None:
     """
     running = running_call()
     assert running is not None
-    is_mpi_batch = isinstance(function, Task) and function.batch and function.collective
-    if is_mpi_batch and not running.origin.pool_directory:
-        _record_no_inputs(running)
-
     for job in running.metadata:
         expected = job.headers.get(REUSE) if job.headers else None
         if expected is not None and expected != _digest_of(function):
@@ -41,14 +35,6 @@ def mark_other_code(function: Task[..., Any] | Callable[..., Any]) -> None:
                 f"{NOTE}this result will not be reused, because the pool has other code, other values of globals or "
                 "another Python than the submitter: restart the pool, or set version="
             ])  # fmt: skip
-
-
-def _record_no_inputs(running: Running) -> None:
-    """Save an empty record for an MPI batch in a test, where nothing is recorded. Its results need one to be reused."""
-    record = Record(((VARIABLE, ALL_RANKS, (None, MISSING)),), "", "", "", False).pack()
-    for job in running.jobs():
-        if REUSE in job._headers:
-            job._saved.save_inputs(record)
 
 
 def _digest_of(function: Task[..., Any] | Callable[..., Any]) -> str:

@@ -11,6 +11,7 @@ import subprocess
 import sys
 import threading
 import time
+import traceback
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from hashlib import sha256
@@ -28,6 +29,7 @@ from ...protocol.headers import AS_TASK
 from ...protocol.job_needs import NEED_OPTIONS, Room, pack_needs, ranks_for
 from ..cluster_settings import Nodes, describe_current_job, is_in_a_call, needs_in
 from ..study import DATA, OPENED, full_disk_error, lock
+from ..unfinished_runs import mark_stopped
 
 PROGRAM = "penstock.executor.local.process"
 CTRL_C_POLL_S = 0.002
@@ -282,6 +284,7 @@ class LocalBroker:
 
         The pool stops as it does after SIGTERM. A new pool replaces it, because the program may continue.
         """
+        mark_stopped()
         opened_file = Path(self.secrets, OPENED)
         opened_file.unlink(missing_ok=True)
         self._process.send_signal(signal.SIGUSR1)
@@ -316,12 +319,18 @@ class LocalBroker:
             return 0
         with self._witness:
             self._witness.kill()
-        return self._witness.wait()
+        status = self._witness.wait()
+        if status in (-signal.SIGINT, -signal.SIGTERM):
+            mark_stopped()
+        return status
 
     def close(self) -> None:
         """Stop the private broker and its pool, and wait until their processes and files are gone."""
         # After a fork, only the process that has started the broker may stop it.
         if os.getpid() == self._pid:
+            has_lost_broker = not self._is_closing and self._process.poll() is not None
+            if has_lost_broker or _is_from_signal(sys.exception()):
+                mark_stopped()
             self._is_closing = True
             self._process.terminate()
             self._end_witness()
@@ -329,6 +338,14 @@ class LocalBroker:
             if not self._is_watched:  # Otherwise, the thread of `watch` closes the pipe.
                 self._pipe.close()
             atexit.unregister(self.close)
+
+
+def _is_from_signal(error: BaseException | None) -> bool:
+    """Return whether an exception comes from Ctrl-C, or from the program's handler of SIGINT or SIGTERM."""
+    if error is None or isinstance(error, KeyboardInterrupt):
+        return error is not None
+    handlers = [getattr(signal.getsignal(number), "__code__", None) for number in (signal.SIGINT, signal.SIGTERM)]
+    return any(frame.f_code in handlers for frame, _ in traceback.walk_tb(error.__traceback__))
 
 
 def _check_start(reply: Mapping[str, Any], study: Path | None) -> None:

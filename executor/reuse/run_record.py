@@ -31,6 +31,7 @@ from ...client.code import rows
 from ...client.connection.connection import Connection
 from ...client.connection.forks import after_fork_in_child
 from ...client.connection.operations import describe
+from ...client.connection.queue_ref import QueueRef
 from ...client.tables.rows import Row, Scan
 from ...common import IMPORTED_S
 from ...common.errors import NotFound, PenstockError
@@ -40,6 +41,7 @@ from ...protocol.access import TABLE_SUFFIX
 from ...protocol.bundles import NO_USER
 from ...protocol.limits import DELAY_MAX_MS
 from ...sources.modules import script
+from ..unfinished_runs import Jobs, ScriptRun, join_run
 from .baselines import Baselines, ColumnsOfArguments
 
 PREFIX: Final = f"{NO_USER}/runs/"
@@ -130,6 +132,7 @@ class RunRecord:
         """Read the existing record, start or continue a run, and note which rows belong to earlier runs."""
         self._connection = connection
         self._queue = queue
+        self._study = study.resolve()
         self._pid = os.getpid()
         self._write_lock = threading.RLock()
         self._unwritten: deque[RecordedCall] = deque()
@@ -137,7 +140,12 @@ class RunRecord:
         self._has_rows = False  # whether this object has written any row
 
         # Read the key, the run and the function of each row. The rows are in order, so the last is from the latest run.
-        headers = [(row.key, Run(*row.value["run"]), row.value["function"]) for row in scan_record(connection, queue)]
+        headers = []
+        self._closed_offset = 0  # the offset of the queue's next job when a record was last closed
+        for row in scan_record(connection, queue):
+            headers.append((row.key, Run(*row.value["run"]), row.value["function"]))
+            self._closed_offset = row.value.get("end", self._closed_offset)
+        self._has_earlier_rows = bool(headers)
         runs = [run for _, run, _ in headers]
         latest_run = runs[-1] if runs else None
         self._run = _choose_run(study, latest_run)
@@ -153,6 +161,17 @@ class RunRecord:
 
         _open_records.add(self)
         atexit.register(self.close)
+
+    def join_run(self) -> ScriptRun:
+        """Return the run of the script or of the notebook's cell, which may continue an interrupted run."""
+        return join_run(self._study, self._read_jobs)
+
+    def _read_jobs(self) -> Jobs:
+        ref = QueueRef(self._queue)
+        next_offset = self._connection.run(describe(self._queue)).next
+        self._connection.run(ref.ask())
+        # Without any rows, the study is new, or is from a release that has kept no record.
+        return Jobs(ref.incarnation, next_offset, self._closed_offset if self._has_earlier_rows else next_offset)
 
     def add_context(self, function: str, context: Context) -> int:
         """Write a context before the calls that need it are submitted, and return the number that it has got.
