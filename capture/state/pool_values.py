@@ -18,7 +18,7 @@ from ..code.constants import ATOMS
 from ..code.keys import CACHE, Key, value_at
 from ..code.script import split_dotted_name
 from ..code.variables import VOLATILE
-from .reach import _MOMENT_FUNCTIONS, _PROCESS_FUNCTIONS
+from .reach import MOMENT_FUNCTIONS, PROCESS_FUNCTIONS
 
 _PLACEHOLDERS: Final[dict[str, object]] = {"None": None, "{}": {}, "[]": [], "set()": set()}  # by their source
 
@@ -53,7 +53,7 @@ def is_varying_call(node: ast.AST) -> bool:
     """Return whether a node calls a function whose result depends on the process or on the moment."""
     match node:
         case ast.Call(func=ast.Name(id=name) | ast.Attribute(attr=name)):
-            return bool(_PROCESS_FUNCTIONS.fullmatch(name) or _MOMENT_FUNCTIONS.fullmatch(name))
+            return bool(PROCESS_FUNCTIONS.fullmatch(name) or MOMENT_FUNCTIONS.fullmatch(name))
     return False
 
 

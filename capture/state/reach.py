@@ -54,11 +54,11 @@ _UNPICKLERS: Final = frozenset({"pickle", "cloudpickle", "dill", "joblib", "torc
 _MUTATORS: Final = frozenset({"setdefault", "append", "add", "update", "extend", "pop", "popleft", "insert", "clear"})
 _METHODS: Final = (FunctionType, staticmethod, classmethod, property, cached_property, CACHE)
 # A value that a module computes on import from one of these functions is meant to differ between processes.
-_PROCESS_FUNCTIONS: Final = re.compile(
+PROCESS_FUNCTIONS: Final = re.compile(
     r"getp?pid|gethostname|getfqdn|uname|node|mk[ds]temp|(Named)?Temporary\w+|uuid[14]|urandom|token_\w+|get_ident"
     r"|current_(process|thread)|Get_(rank|size)|perf_counter|monotonic|process_time|isatty|get_terminal_size"
 )
-_MOMENT_FUNCTIONS: Final = re.compile(
+MOMENT_FUNCTIONS: Final = re.compile(
     r"time|time_ns|now|utcnow|today|strftime|ctime|localtime|gmtime|getcwd|cwd|cpu_count"
 )
 
@@ -361,9 +361,9 @@ def _read_assignments(module: str, *identity: int) -> Assignments:
             names |= stored
             # One item that is derived from the process does not make a whole container so.
             is_container = isinstance(value, ast.Dict | ast.List | ast.Set | ast.Lambda)
-            if not is_container and _depends_on(value, of_process, _PROCESS_FUNCTIONS):
+            if not is_container and _depends_on(value, of_process, PROCESS_FUNCTIONS):
                 of_process |= stored
-            if _depends_on(value, of_moment, _MOMENT_FUNCTIONS):
+            if _depends_on(value, of_moment, MOMENT_FUNCTIONS):
                 of_moment |= stored
 
     return Assignments(frozenset(names), frozenset(of_process), frozenset(of_moment))
