@@ -331,7 +331,7 @@ class Job[T = Any](TiedMethods, BaseJob):
         jobs that this job needs, the jobs that were cancelled because of them, and this job.
 
         The new job takes the latest retries of its parents, and inherits the saved steps and values. If it has any, and
-        a parent in its arguments may now have another result, you must choose `fresh` or `keep_steps`.
+        a parent may now have another result, you must choose `fresh` or `keep_steps`.
 
         Args:
             fresh: If true, the new job does not inherit the saved steps and values, and gets new step ids.

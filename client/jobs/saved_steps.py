@@ -7,15 +7,13 @@ The check only reads, with the caller's rights. A *pair* is a parent that has ru
 that the job has taken, offset of the latest retry).
 """
 
-import logging
 from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from itertools import batched
 from typing import Any, Final
 
 from ...common.errors import InvalidArgument, PermissionDenied, ProtocolError
-from ...protocol import values, wire
-from ...protocol.headers import FROM_PARENTS
+from ...protocol import values
 from ...protocol.job_status import UNFINISHED, JobStatus
 from ...protocol.large_values import inline_size
 from ..connection.steps import AllOf, Steps
@@ -34,8 +32,6 @@ KEEP_STEPS: Final = "keep_steps=True"
 
 Job = tuple[str, int]  # A queue and an offset.
 Pair = tuple[str, int, int]
-
-log = logging.getLogger("penstock")
 
 
 def must_check_steps(fresh: bool, keep_steps: bool) -> bool:
@@ -61,7 +57,7 @@ def has_saved_steps(info: Mapping[str, Any]) -> bool:
 
 
 def check_saved_steps(jobs: Iterable[Job], rerun_too: Container[Job] = ()) -> Steps[None]:
-    """Raise InvalidArgument if one of these dead jobs has saved steps, and its retry may get other arguments.
+    """Raise InvalidArgument if one of these dead jobs has saved steps, and its retry may get other inputs.
 
     `rerun_too` has the jobs that the caller is about to run again, so that their results are not yet known.
     """
@@ -75,19 +71,16 @@ def check_saved_steps(jobs: Iterable[Job], rerun_too: Container[Job] = ()) -> St
 
     if check.refused:
         raise _make_refusal(check.refused)
-    if check.doubtful:
-        _warn_of_other_parents(check.doubtful)
 
 
 class _Check:
     """Collects the jobs whose parents may have changed, each with the reason.
 
-    For the jobs in `refused`, such a parent is an argument. For those in `doubtful`, it is only in `after`.
+    A parent that is only in `after` counts too, since a step may have used `parent_results`.
     """
 
     def __init__(self, rerun_too: Container[Job]) -> None:
         self.refused: dict[Job, str] = {}
-        self.doubtful: dict[Job, str] = {}
         self._rerun_too = rerun_too
         self._reasons: dict[tuple[Pair, ...], str | None] = {}  # Many jobs may have the same parents.
 
@@ -95,20 +88,13 @@ class _Check:
         """Compare the parents of a job with their latest retries. `info` is the reply to `job_info`."""
         old_parents = _list_jobs(info["parents"])
         new_parents = _list_jobs(info.get("latest_parents", info["parents"]))
-        pairs = {
-            index: (*old_parent, new_parent[1])
-            for index, (old_parent, new_parent) in enumerate(zip(old_parents, new_parents, strict=True))
+        pairs = [
+            (*old_parent, new_parent[1])
+            for old_parent, new_parent in zip(old_parents, new_parents, strict=True)
             if old_parent != new_parent or new_parent in self._rerun_too
-        }
-        if not pairs:
-            return
-
-        # The parents in `after` come first, and the arguments last.
-        after_count = len(old_parents) - (yield from _count_arguments(job, info, len(old_parents)))
-        if reason := (yield from self._find_change(pair for index, pair in pairs.items() if index >= after_count)):
+        ]
+        if reason := (yield from self._find_change(pairs)):
             self.refused[job] = reason
-        elif reason := (yield from self._find_change(pair for index, pair in pairs.items() if index < after_count)):
-            self.doubtful[job] = reason
 
     def _find_change(self, pairs: Iterable[Pair]) -> Steps[str | None]:
         """Return why the result of one of these parents may have changed, or None if all results are the same."""
@@ -123,28 +109,6 @@ class _Check:
 
 def _list_jobs(ranges: Iterable[Sequence[Any]]) -> list[Job]:
     return [(queue, offset) for queue, first, count in ranges for offset in range(first, first + count)]
-
-
-def _count_arguments(job: Job, info: Mapping[str, Any], parent_count: int) -> Steps[int]:
-    """Return how many of a job's parents are its arguments. If that cannot be told, all parents count."""
-    if FROM_PARENTS not in info["headers"]:
-        return 0
-    if info["headers"][FROM_PARENTS]:
-        return parent_count
-
-    # The job has both kinds of parents. The references in its body count from the last parent, with negative places.
-    reply = yield Request("job_info", {"queue": job[0], "offset": job[1], "message": True})
-    if reply.data is None:
-        return parent_count
-    (body,), _ = wire.unpack_payload(reply.data)
-    try:
-        arguments = values.unpack(body)
-    except InvalidArgument, ProtocolError:  # The body is too large for a reply, or needs a missing library.
-        return parent_count
-
-    places = list[int]()  # This stays empty for a pickled call.
-    replace_instances(arguments, values.ParentValue, lambda reference: places.append(reference.place))
-    return min(-min(places), parent_count) if places else parent_count
 
 
 def _compare_pairs(pairs: Sequence[Pair]) -> Steps[str | None]:
@@ -228,16 +192,6 @@ def _make_refusal(reasons: Mapping[Job, str]) -> InvalidArgument:
         f"{UNCHANGED}; retry {_format_ids([*reasons])} with {FRESH} to run the steps again, or with {KEEP_STEPS} to "
         "use the saved ones",
     )
-
-
-def _warn_of_other_parents(reasons: Mapping[Job, str]) -> None:
-    """Warn of parents in `after`. They are no input, unless the task fetches their results itself."""
-    (queue, offset), reason = next(iter(reasons.items()))
-    log.warning(
-        "job %s/%d keeps its saved steps, although %s. If they depend on what `parent_results` returned, let the retry "
-        "finish, and run `penstock job retry %s --status done`",
-        queue, offset, reason, _format_ids([*reasons]),
-    )  # fmt: skip
 
 
 def _format_ids(jobs: Sequence[Job]) -> str:

@@ -182,7 +182,7 @@ async def retry_dead(
 ) -> Count:
     """Resubmit dead jobs, oldest first. The new jobs keep their saved steps and state, unless `fresh` is true.
 
-    If a job has any, and a parent in its arguments may now have another result, give `fresh` or `keep_steps`.
+    If a job has any, and a parent may now have another result, give `fresh` or `keep_steps`.
     """
     with spell_choices("?fresh=true", "?keep_steps=true"):
         new_jobs = await client.retry_dead(name, limit, fresh=fresh, keep_steps=keep_steps, once=once)

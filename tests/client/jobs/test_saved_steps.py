@@ -149,13 +149,15 @@ def test_a_job_without_saved_values_takes_the_new_result(pipeline):
 
 @pytest.mark.parametrize("has_argument", [False, True])
 @pytest.mark.parametrize("new_input", [1, 2])
-def test_a_parent_in_after_causes_at_most_a_warning(pipeline, caplog, has_argument, new_input):
+def test_a_parent_in_after_counts_too(pipeline, has_argument, new_input):
     given = pipeline.load.submit(pipeline.client) if has_argument else 1
     pipeline.start(lambda parent: {"after": parent, "given": given})
     pipeline.rerun_parent(new_input)
-    pipeline.child.retry()
+    if new_input != 1:
+        with pytest.raises(penstock.InvalidArgument, match="which has another result"):
+            pipeline.child.retry()
+    pipeline.child.retry(keep_steps=new_input != 1)
     assert pipeline.finish() == 1
-    assert ("penstock job retry second/0 --status done" in caplog.text) == (new_input == 2)
 
 
 def test_an_argument_counts_beside_a_parent_in_after(pipeline):

@@ -91,7 +91,7 @@ class Run:
             ballast = Random(step.name).randbytes(step.argument_bytes)
             same = {"directory": str(self.directory), "size": step.result_bytes, "ballast": ballast}
             same |= {"reads": step.link == "reads"} | ({"inner": self.plan.inner} if step.kind == "outer" else {})
-            if self.plan.saves and step.takes and step.link == "arguments" and step.kind in SAVING_KINDS:
+            if self.plan.saves and step.takes and step.link in ("arguments", "reads") and step.kind in SAVING_KINDS:
                 same["saves"] = True
             rows = [
                 {"name": name, "given": SHAPES[step.shape](each) if step.link == "arguments" else None, **same}
