@@ -12,6 +12,9 @@
 | `user_calls` | shows the observer that the user's code reads the date or sets the locale |
 | `connections`, `open_outputs` | keep track of the sockets and the output files that stay open between calls |
 | `commands` | finds the files and variables that a subprocess may use |
+| `command_files` | builds the record of a command of `job run --resume`, which no observer sees |
+| `command_search`, `shell_words` | find the paths that such a command and its scripts name |
+| `command_directories`, `trees` | describe the directories among these paths |
 | `footprint` | collects the notes of one call |
 | `objects` | searches the user's objects for paths and libraries, and notices when they change |
 | `libraries` | finds the distributions and the compiled code behind modules |

@@ -58,8 +58,9 @@ def find_command_inputs(event: str, event_args: tuple[Any, ...]) -> tuple[list[s
             directory = os.fsdecode(event_args[2] or "")
     environment = event_args[-1] if isinstance(event_args[-1], Mapping) else os.environ
 
-    search = _CommandSearch(argv, directory)
+    search = CommandSearch(argv, directory)
     search.add_command_line(shell_commands)
+    search.paths += [match for pattern in search.paths if "*" in pattern for match in glob.glob(pattern)]
     search.read_scripts()
     search.add_variables()
     search.scan_programs(environment)
@@ -69,32 +70,31 @@ def find_command_inputs(event: str, event_args: tuple[Any, ...]) -> tuple[list[s
     return search.paths, search.tested_paths, sorted(search.variables)
 
 
-class _CommandSearch:
+class CommandSearch:
     """Collects what one command may use. `directory` is its working directory, or "" for that of this process."""
 
     def __init__(self, argv: list[str], directory: str) -> None:
         self.paths: list[str] = []  # the paths that the command, its scripts and its programs name
         self.tested_paths: list[str] = []  # the paths at which a new library would take effect
         self.variables: set[str] = set()
+        self.scripts: dict[str, str] = {}  # the texts of the user's scripts, by path
         self._argv = argv
         self._directory = directory
         self._directories = [directory]  # all directories at which a relative path may start
         self._programs: dict[str, str] = {}  # the paths of the programs that are found through PATH, by name
-        self._scripts: list[str] = []  # the texts of the user's scripts
 
     def add_command_line(self, shell_commands: list[str]) -> None:
         """Add the paths and the programs that the command line names. `shell_commands` are those that a shell runs."""
         # Split the arguments further, as a shell would, because an argument may be a whole shell command.
         words = [word.strip("'\"") for argument in self._argv for word in _SHELL_WORD.findall(argument[:4096])]
 
-        # Any word may be a path: in the working directory or after a `cd`, as a glob, or as a module after `-m`.
+        # Any word may be a path: in the working directory or after a `cd`, or as a module after `-m`.
         names = dict.fromkeys([*self._argv, *words])
         self.paths += [os.path.join(self._directory, name) for name in names if 0 < len(name) < 4096]
         for target in _words_after("cd", words)[:SCRIPTS_MAX]:
             directory = os.path.join(self._directories[-1], target)
             self._directories.append(directory)
             self.paths += filter(os.path.isfile, (os.path.join(directory, word) for word in words))
-        self.paths += [match for pattern in self.paths if "*" in pattern for match in glob.glob(pattern)]
         for module in _words_after("-m", words):
             stem = module.replace(".", "/")
             self.paths += [os.path.join(self._directory, stem + ending) for ending in (".py", "/__main__.py")]
@@ -106,17 +106,16 @@ class _CommandSearch:
         """Read the user's scripts among the paths, and add the files and programs that they name."""
         seen = {*self.paths}
         for script_path in self.paths:  # The list grows while the scripts are read.
-            if len(self._scripts) >= SCRIPTS_MAX:
+            if len(self.scripts) >= SCRIPTS_MAX:
                 return
             text = _read_script(script_path)
             if not text:
                 continue
 
             script_directory = os.path.dirname(script_path)
-            self._scripts.append(text)
+            self.scripts[script_path] = text
             self._directories.append(script_directory)
-            is_shell_script = script_path.endswith("sh") or re.match(r"#!.*sh\b", text)
-            if is_shell_script:
+            if is_shell_script(script_path, text):
                 self._programs |= _find_programs(text)
 
             referenced = [*_find_files(text, [self._directory, script_directory]), *self._programs.values()]
@@ -126,11 +125,11 @@ class _CommandSearch:
 
     def add_variables(self) -> None:
         """Add the variables that the arguments and scripts mention. The place of a program in PATH counts as one."""
-        for text in [*self._argv, *self._scripts]:
+        for text in [*self._argv, *self.scripts.values()]:
             self.variables.update("".join(groups) for groups in _VARIABLE.findall(text))
         self.variables.update(IN_PATH + name for name in self._programs)
 
-        all_text = "\n".join([" ".join(self._argv), *self._scripts])
+        all_text = "\n".join([" ".join(self._argv), *self.scripts.values()])
         if _UNSIZED_LAUNCHER.search(all_text.replace("\\\n", " ")):
             self.variables.add(JOB_SIZE)
 
@@ -140,7 +139,7 @@ class _CommandSearch:
         Only the user's own libraries count. `is_data` is false for those of the system and of installed packages.
         `environment` is that of the command.
         """
-        search_path = _library_directories(environment, [*self._argv, *self._scripts], self._directories)
+        search_path = _library_directories(environment, [*self._argv, *self.scripts.values()], self._directories)
         seen = {*self.paths}
         for path in self.paths:  # The list grows, since libraries need further libraries.
             program = _scan_program(path)
@@ -159,6 +158,10 @@ class _CommandSearch:
 
             self.paths += {*referenced} - seen
             seen.update(referenced)
+
+
+def is_shell_script(path: str, text: str) -> bool:
+    return path.endswith("sh") or re.match(r"#!.*sh\b", text) is not None
 
 
 def _words_after(marker: str, words: Sequence[str]) -> list[str]:
@@ -263,6 +266,7 @@ def _read_script(name: str) -> str:
 
 def _find_files(text: str, directories: Sequence[str]) -> list[str]:
     """Return the existing files that a script names or imports."""
+    text = re.sub(r"(?m)^[ \t]*#+ .*", "", text)  # A comment may name a file as an example.
     modules = (name.replace(".", "/") + ending for name in _IMPORT.findall(text) for ending in (".py", "/__init__.py"))
     candidates = dict.fromkeys([*re.findall(r"[\w./-]*[./][A-Za-z][\w./-]*", text), *modules])
     paths = dict.fromkeys(os.path.join(directory, candidate) for candidate in candidates for directory in directories)

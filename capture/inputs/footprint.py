@@ -9,7 +9,6 @@ import os
 import time
 from collections.abc import Callable, Iterable, Iterator
 from itertools import chain, islice
-from typing import Final
 
 from ...sources.own_files import is_of_study
 from ..code.variables import MISSING
@@ -34,8 +33,7 @@ from .record import (
     state_of_range,
     status_of,
 )
-
-TREE_MAX: Final = 10_000  # A directory with more files is not recorded as a whole.
+from .trees import TREE_MAX
 
 Inputs = dict[tuple[int, str], State]  # by kind and name; all paths are absolute
 

@@ -25,6 +25,7 @@ import msgpack
 
 from ...sources.own_files import is_of_study
 from ..code.variables import LIBRARY_PATH, MISSING, digest_of_text
+from .trees import digest_tree, read_tree
 
 # The kinds of inputs. For TESTED, the call has only asked whether a path exists. For MEASURED it has used `stat`, and
 # for ALLOWED `os.access`. The name of a LISTED input is a directory, a null character and a glob pattern.
@@ -32,6 +33,7 @@ READ, WRITTEN, TESTED, MEASURED, LISTED, VARIABLE, LIBRARY, LINK, ALLOWED = rang
 # There are three kinds of outputs. The call has replaced a WRITTEN file. It may have kept some contents of an UPDATED
 # file. The stamp of an APPENDED file has only the start and the end of the bytes by which it grew during the call.
 UPDATED, APPENDED = range(9, 11)
+TREE: Final = 11  # This input stands for the names, sizes and times of all files below a directory.
 OUTPUTS: Final = frozenset({WRITTEN, UPDATED, APPENDED})
 VERSION: Final = 1  # Records up to 0.10.0 have no version. They do not show the use of a server or of the date.
 DIRECTORY = b"directory"
@@ -135,6 +137,8 @@ def state_of(kind: int, name: str, hashes: bool = True) -> State:
     """
     if kind == LISTED:
         return None, _digest_listing(name)
+    if kind == TREE:
+        return None, digest_tree(read_tree(name))
     if kind == LINK:
         if not os.path.islink(name):
             return None, MISSING

@@ -1,5 +1,6 @@
 """The only way from a worker to `compute/programs/`, which a worker of plain tasks never imports."""
 
+from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
@@ -18,6 +19,14 @@ class ShippedPrograms:
 
             self.support = ProgramSupport()
         return self.support
+
+    def watch_command(
+        self, settings_path: str, argv: list[str], program: str, directory: str, variables: Mapping[str, str]
+    ) -> Callable[[], bytes]:
+        """Examine the files of a command that is about to start. The result returns its record once it has ended."""
+        from ..programs.command_watch import watch_command
+
+        return watch_command(settings_path, argv, program, directory, variables)
 
     def is_recording(self) -> bool:
         return self.support is not None and self.support.is_recording()

@@ -6,7 +6,6 @@ from functools import partial
 from typing import Any
 
 from ...client.connection.connection import Connection
-from ...client.jobs.functions import FUNCTIONS_QUEUE
 from ...client.jobs.outcomes import JobOutcome
 from ...client.large.stubs import open_pickle, read_saved_inline
 from ...protocol import values
@@ -62,7 +61,7 @@ class StudyTable(ResultTable):
 
     def _load_unpickled(self, is_current: bool, outcome: JobOutcome) -> Any:
         """Load the result of a command, or of an executor with `pickled_results=False`."""
-        if is_current and self._queue == FUNCTIONS_QUEUE:
+        if is_current:
             saved = self._connection.run(read_saved_inline(self._queue, outcome.offset, INPUTS))
             self._check_inputs(saved and values.unpack(saved))
         return load_plain(self._connection, outcome)

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 from kit.waiting import LIMIT_S, wait_until
+from upgrade.old_release import unpack_release
 
 from penstock.cli.local.processes import PENSTOCK
 from penstock.common.system import system
@@ -20,10 +21,12 @@ pytestmark = pytest.mark.slow
 LOCAL = [*PENSTOCK, "job", "run", "--local", "-j", "2"]
 RESUME = [*LOCAL, "--resume", "state"]
 # A command hangs if NAME.hang exists, and then answers SIGTERM with 0, which must not count as a success.
+# The names of the files `old` and `ran` are computed, so that Penstock does not compare these files.
 SCRIPT = """
 if [ -e "$1.hang" ]; then trap 'exit 0' TERM; echo half >"$1.out"; echo $$ >"$1.pid"; sleep 100 & wait; fi
-if [ -e old ] && kill -0 "$(cat old)" 2>/dev/null; then echo "a command of the killed run is alive"; fi
-echo "$1" >>ran
+file=$(echo ol)d
+if [ -e "$file" ] && kill -0 "$(cat "$file")" 2>/dev/null; then echo "a command of the killed run is alive"; fi
+echo "$1" >>"$(echo r)an"
 case $1 in bad) exit 3;; killed) kill -9 $$;; big) seq 400000; printf '\\377' >&2;; *.txt) cksum "$1" >"$1.out";; esac
 echo "$1"
 """
@@ -156,7 +159,7 @@ def test_the_directory_the_variables_and_the_index_identify_a_command():
         ("--array 2 --env A=1 --env B=3", ["2"]),
         ("--array 2 --env A=1 --env B=3 --cwd state", ["2"]),
     ]:
-        words = ["sh", "-c", 'echo $PENSTOCK_JOB_INDEX >>"$0"', os.path.abspath("ran")]
+        words = ["sh", "-c", 'echo $PENSTOCK_JOB_INDEX >>"$(echo $0)an"', os.path.abspath("r")]
         assert (run(*RESUME, *options.split(), *words)[0], ran()) == (0, expected)
     assert Path("state/data").read_text() == "mine"
     assert Path("state/penstock-study").stat().st_mode & 0o077 == 0
@@ -171,8 +174,9 @@ def test_a_list_that_was_saved_on_windows_has_the_same_commands():
 
 @pytest.mark.parametrize(
     "options",
-    ["--resume s", "--local --resume=", "--local --resume file", "--local --resume s --id 1", "--local --once x"],
-)
+    ["--resume s", "--local --resume=", "--local --resume file", "--local --resume s --id 1", "--local --once x",
+     "--local --files file"],
+)  # fmt: skip
 def test_options_that_cannot_work_are_reported(options):
     Path("file").touch()
     code, _, stderr = run(*PENSTOCK, "job", "run", *options.split(), "true")
@@ -210,3 +214,80 @@ def test_an_option_without_its_value_runs_nothing(words):
 )
 def test_a_directory_may_have_the_name_of_a_program(words):
     assert run(*LOCAL, *words.split(), ":::", "echo")[:2] == (0, b"\n")
+
+
+def test_commands_run_again_after_a_change_of_their_files():
+    script = Path("count.sh")
+    script.write_text('#!/bin/sh\nwc -l <"$1"\necho "$1" >>started.log\n')
+    script.chmod(0o755)
+    Path("jan.txt").write_text("1\n")
+    Path("feb.txt").write_text("1\n2\n")
+    words = [*RESUME, "./count.sh", ":::", "jan.txt", "feb.txt"]
+    assert run(*words) == (0, b"1\n2\n", b"")
+
+    Path("feb.txt").write_text("1\n2\n3\n")
+    assert b"feb.txt changed after this run" in run(*PENSTOCK, "study", "results", "state")[2]
+    summary = b"warning: skipped 1 of 2 commands that succeeded earlier; 1 to run again (changed: feb.txt)\n"
+    assert run(*words) == (0, b"1\n3\n", summary)
+    assert sorted(Path("started.log").read_text().split()) == ["feb.txt", "feb.txt", "jan.txt"]
+
+    script.write_text(script.read_text().replace("-l", "-c"))
+    _, stdout, stderr = run(*words)
+    assert stdout == b"2\n6\n"
+    assert b"2 to run again (changed: count.sh)" in stderr
+
+
+def test_a_command_that_has_changed_its_file_is_not_repeated():
+    Path("a.txt").write_text("x\n")
+    Path("b.txt").write_text("y")
+    for _ in range(2):
+        assert run(*RESUME, "sh", "-c", "sed -i.old 's/$/!/' a.txt && gzip b.txt")[0] == 0
+    assert Path("a.txt").read_text() == "x!\n"
+
+
+@pytest.mark.long
+def test_the_option_files_adds_inputs():
+    Path("data").mkdir()
+    Path("data/a.csv").write_text("1")
+    Path("runs").touch()
+    command = ["sh", "-c", 'cat "$(echo dat)a"/*; echo >>"$(echo run)s"']
+    words = [*RESUME, "--files", "data/*.csv", "--files", "runs", *command]
+    assert run(*RESUME, *command)[1] == b"1"
+    assert b"changed: data/a.csv" in run(*words)[2]
+    assert run(*words)[2] == b"warning: skipped 1 of 1 commands that succeeded earlier\n"
+
+    for name, text, stdout in ("a.csv", "2", b"2"), ("b.csv", "3", b"23"):
+        Path("data", name).write_text(text)
+        _, printed, summary = run(*words)
+        assert (printed, f"changed: data/{name}" in summary.decode()) == (stdout, True)
+    Path("data/a.csv").unlink()
+    assert run(*words)[1] == b"3"
+    assert b"skipped 1 of 1" in run(*RESUME, *command)[2]
+
+
+def test_a_pattern_without_files_is_refused():
+    code, _, stderr = run(*RESUME, "--files", "*.csv", "true")
+    assert (code != 0, b"--files has '*.csv', which matches no file" in stderr, os.listdir()) == (True, True, [])
+
+
+@pytest.mark.long
+def test_a_table_in_another_allocation_repeats_only_the_changed_row():
+    Path("rows.csv").write_text("name\njan\nfeb\n")
+    script = 'mkdir -p "job$SLURM_JOB_ID"; cat "$NAME.txt" | tee "job$SLURM_JOB_ID/$NAME"'
+    words = [*RESUME, "--from", "rows.csv", "--env", "NAME={name}", "sh", "-c", script]
+    Path("jan.txt").write_text("1")
+    for job in "2", "3":
+        Path("feb.txt").write_text(job)
+        assert run(*words, env=os.environ | {"SLURM_JOB_ID": job})[:2] == (0, f"1{job}".encode())
+        assert sorted(os.listdir(f"job{job}")) == (["feb", "jan"] if job == "2" else ["feb"])
+        shutil.rmtree(f"job{job}")
+
+
+@pytest.mark.long
+def test_the_commands_of_an_earlier_release_are_not_repeated(tmp_path):
+    old_program = unpack_release(tmp_path / "release", "0.10.0").program
+    assert run(*old_program, *RESUME[len(PENSTOCK) :], *WORK, ":::", "a", "bad")[0] == 3
+    ran()
+    _, stdout, stderr = run(*RESUME, *WORK, ":::", "a", "b")
+    assert (stdout, ran()) == (b"a\nb\n", ["b"])
+    assert b"the files of 1 of them are not compared, because an earlier release" in stderr

@@ -41,6 +41,12 @@ class BrokenExample(NamedTuple):
 BROKEN_NAMES: list[BrokenName] = []
 BROKEN_EXAMPLES: list[BrokenExample] = [
     BrokenExample(
+        "docs/jobs/commands.md",
+        "; changed files are not noticed",
+        "",
+        "`job run --resume` printed old outputs after a file had changed.",
+    ),
+    BrokenExample(
         "docs/jobs/schedules.md",
         "results are kept for 1d. For longer: penstock queue configure reports --result-ttl 30d\n",
         "",

@@ -11,12 +11,13 @@ from .plan import POINTS, Plan, Version
 
 MODES = ("fast", "exact")  # the second list
 
-# The first block does for commands what `gate.py` does for calls.
+# The first block does for commands what `gate.py` does for calls. It computes the names of its files, which
+# are therefore no inputs.
 WORK = """\
 if [ -n "$LAWS_FREE_CALLS" ]; then
-    echo >> started
-    if [ "$(wc -l < started)" -gt "$LAWS_FREE_CALLS" ]; then
-        touch held
+    echo >> "$(echo start)ed"
+    if [ "$(wc -l < "$(echo start)ed")" -gt "$LAWS_FREE_CALLS" ]; then
+        touch "$(echo hel)d"
         sleep 300
     fi
 fi
@@ -25,21 +26,24 @@ if [ "$gain" = unknown ]; then
     echo "$2 has no gain" >&2
     exit 3
 fi
-echo "$2 gives $(($1 * gain))" $3
+echo "$2 gives $(($1 * gain + offset))" $3
 """
 
 
 def render_files(plan: Plan, version: Version) -> dict[str, str]:
     """Return the contents of the user's files by name."""
-    files = {"work.sh": WORK, "list.txt": "".join(f"{item}\n" for item in _list_items(version))}
+    files = {
+        "work.sh": f"offset={version.offset}\n{WORK}",
+        "list.txt": "".join(f"{item}\n" for item in _list_items(version)),
+    }
     for point, gain in zip(POINTS, version.gains, strict=True):
         files[f"gain{point}.txt"] = "unknown\n" if point == version.failing_point else f"{gain}\n"
     return files
 
 
 def list_recorded_files(plan: Plan, rows: list[dict]) -> set[str]:
-    """Return no files, since `--resume` does not record what a command reads."""
-    return set()
+    """Return the script. It computes the names of its other files, so `--resume` does not record these."""
+    return {"work.sh"} if any(row["status"] == "done" for row in rows) else set()
 
 
 def build_command(plan: Plan, version: Version) -> list[str]:

@@ -26,9 +26,12 @@ CHOICES = {
 COMMON_PARTS = ("kind", "runs", "workers", "reader", "kill", "kill_when")
 
 GRID_CHANGES = ("grow", "shrink", "reorder", "repeat")
-# `job run --resume` does not notice changed files, so a command that has succeeded must not get other inputs.
-COMMAND_CHANGES = (*GRID_CHANGES, "function", "nothing")
-SCRIPT_CHANGES = (*COMMAND_CHANGES, "function", "helper", "helper", "input", "input", "scale", "field", "stage", "fail")
+# The script of the commands computes the names of its input files, so `job run --resume` does not notice their changes.
+COMMAND_CHANGES = (*GRID_CHANGES, "function", "nothing", "helper")
+SCRIPT_CHANGES = (
+    *GRID_CHANGES, "function", "nothing", "function", "helper", "helper", "input", "input", "scale", "field", "stage",
+    "fail",
+)  # fmt: skip
 EDITS = ("function", "helper", "input", "scale", "field")  # After one of these changes, some calls have to run again.
 
 

@@ -1,0 +1,130 @@
+"""Finds out which commands of `job run --resume` have to run again, because a file has changed since they succeeded.
+
+The worker saves a record with each command (`capture/inputs/command_files.py`). The files of --files are the same for
+all commands of a run, and may be many, so their digests are stored only once.
+"""
+
+import json
+import os
+from bisect import bisect_right
+from collections.abc import Iterable, Mapping, Sequence
+from functools import cache
+from itertools import batched
+from pathlib import Path
+from typing import Final
+
+from ...capture.code.surroundings import matching_files
+from ...capture.inputs.checks import InputCheck, Viewpoint
+from ...capture.inputs.declared_files import FileDigests
+from ...capture.inputs.record import OUTPUTS, READ, UPDATED, Record, is_unchanged
+from ...capture.objects.digests import Doubt
+from ...client.connection.steps import AllOf, Steps
+from ...client.jobs.commands import COMMANDS_QUEUE
+from ...client.large.stubs import read_inline
+from ...client.session.request import Request
+from ...common.errors import InvalidArgument
+from ...common.warnings import warn
+from ...protocol import values, wire
+from ...protocol.reuse import INPUTS, LOOKUPS_MAX
+
+DECLARED_FILE: Final = "declared-files.json"
+
+
+def find_declared_files(patterns: Iterable[str]) -> list[str]:
+    """Return the absolute paths for the patterns of --files. Raises InvalidArgument if one matches no file."""
+    paths = set()
+    for pattern in patterns:
+        try:
+            paths.update(matching_files([pattern], os.getcwd()))
+        except InvalidArgument:
+            hint = "give a path, a directory or a pattern, as in --files 'data/*.csv'"
+            raise InvalidArgument(f"--files has {pattern!r}, which matches no file in {os.getcwd()}", hint) from None
+    return sorted(paths)
+
+
+class DeclaredFiles:
+    """The files of --files at `paths`, and the versions of them that the earlier commands of a study have seen."""
+
+    def __init__(self, study: Path, paths: Sequence[str]) -> None:
+        self._path = study / DECLARED_FILE
+        self._digests = _digest_files(study, paths)
+        # Each version has the offset of the first job that has seen it, and the digests by path.
+        self._versions: list[tuple[int, dict[str, str]]] = [(0, {})]
+        if self._path.exists():
+            self._versions = json.loads(self._path.read_bytes())
+        self._list_changes = cache(self._compare)
+
+    def list_changes(self, offset: int) -> list[str]:
+        """Return the paths of the files that differ from what the job with this offset has seen."""
+        return self._list_changes(bisect_right(self._versions, offset, key=lambda version: version[0]) - 1)
+
+    def _compare(self, index: int) -> list[str]:
+        _, old_digests = self._versions[index]
+        changed = [path for path, digest in self._digests.items() if digest != old_digests.get(path)]
+        return changed + [path for path in old_digests if not os.path.exists(path)]
+
+    def save(self, next_offset: int) -> None:
+        """Record that the jobs from this offset on see the present files."""
+        _, latest_digests = self._versions[-1]
+        if self._digests != latest_digests:
+            draft = self._path.with_suffix(".draft")
+            with draft.open("w") as file:
+                json.dump([*self._versions, (next_offset, self._digests)], file)
+                file.flush()
+                os.fsync(file.fileno())
+            draft.replace(self._path)
+
+
+def _digest_files(study: Path, paths: Sequence[str]) -> dict[str, str]:
+    try:
+        digests = FileDigests(study).parts(paths, os.getcwd()).values()
+    except Doubt as doubt:
+        raise InvalidArgument(f"--files cannot be compared, because {doubt}", "give files that you can read") from None
+    return {path: digest.hex() for path, digest in zip(paths, digests, strict=True)}
+
+
+def fetch_records(offsets: Iterable[int]) -> Steps[dict[int, bytes]]:
+    """Return the packed records of these commands, by offset. Up to 0.10.0, commands had none."""
+    arguments = {"queue": COMMANDS_QUEUE, "name": INPUTS}
+    records = {}
+    for chunk in batched(offsets, LOOKUPS_MAX, strict=False):
+        requests = [Request("job_saved", {**arguments, "offset": offset}) for offset in chunk]
+        yield AllOf(requests)
+        for offset, request in zip(chunk, requests, strict=True):
+            if request.data:
+                (value,), _ = wire.unpack_payload(request.data)
+                records[offset] = values.unpack((yield from read_inline(COMMANDS_QUEUE, offset, value)))
+    return records
+
+
+def find_changes(
+    offsets: Iterable[int], packed_records: Mapping[int, bytes], declared: DeclaredFiles
+) -> dict[int, str]:
+    """Return the name of a changed file for each of these succeeded commands that has to run again, by offset."""
+    check = InputCheck(Viewpoint(directory=os.getcwd(), is_local=True), warn, {})
+    records = {offset: Record.unpack(packed) for offset, packed in packed_records.items()}
+    verdicts = check.check_records([*packed_records.values()])
+    changes = {offset: verdict.changed for offset, verdict in zip(records, verdicts, strict=True) if verdict.changed}
+    changes = _find_overtaken(records) | changes
+
+    outputs = {path for record in records.values() for kind, path, _ in record.inputs if kind in OUTPUTS}
+    for offset in offsets:
+        if changed_path := next((path for path in declared.list_changes(offset) if path not in outputs), None):
+            changes.setdefault(offset, _shorten(changed_path))
+    return changes
+
+
+def _find_overtaken(records: Mapping[int, Record]) -> dict[int, str]:
+    """Return the commands during which somebody has edited a shared input, with its name.
+
+    Such a command has taken the file for its output. But other commands have only read an older version of it.
+    """
+    entries = [(offset, *entry) for offset, record in records.items() for entry in record.inputs]
+    updated = {path for _, kind, path, _ in entries if kind == UPDATED}
+    read_versions = {(path, state) for _, kind, path, state in entries if kind == READ and path in updated}
+    edited = {path for path, state in read_versions if not is_unchanged(READ, path, state)}
+    return {offset: _shorten(path) for offset, kind, path, _ in entries if kind == UPDATED and path in edited}
+
+
+def _shorten(path: str) -> str:
+    return path.removeprefix(os.getcwd() + os.sep)
