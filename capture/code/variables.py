@@ -1,6 +1,5 @@
 """The digests of environment variables, and the variables that reuse treats specially."""
 
-import re
 import sys
 from hashlib import sha256
 from typing import Final
@@ -17,11 +16,6 @@ LIBRARY_PATH_BEFORE: Final = "PENSTOCK_LIBRARY_PATH_BEFORE_SETUP"
 SETUP_PATH = "PENSTOCK_SETUP_PATH"
 SETUP_WARNINGS = "PENSTOCK_SETUP_WARNINGS"
 SETUP_FILES: Final = "PENSTOCK_SETUP_FILES"  # a packed record of the files that `setup` has used, in hexadecimal
-# The pool or the batch system sets these variables, or they differ in every session.
-VOLATILE: Final = re.compile(
-    r"(PENSTOCK|PMIX?|OMPI|MPI|HYDRA|SSH|XDG|PYTEST)_|.*_(NUM_THREADS|MAX(IMUM)?_THREADS|VISIBLE_DEVICES)$"
-    r"|SLURM_(?!ARRAY_TASK_ID)|PBS_(?!ARRAY)|LSB_(?!JOBINDEX)|(TMPDIR|TEMP|TMP|HOSTNAME|PWD|OLDPWD|JOB_ID|PYTHONPATH|_)$"
-)
 
 
 def digest_of_text(text: str) -> bytes:

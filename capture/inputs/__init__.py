@@ -20,8 +20,8 @@
 | `libraries` | finds the distributions and the compiled code behind modules |
 | `recorder` | keeps what later calls inherit, and builds each call's record |
 | `record` | defines the format of that record |
-| `ambient` | reads the time zone and the encoding, on which every call depends |
 | `unchecked` | names what cannot be checked, such as a server, and what the user can declare |
 | `checks` | checks whether the recorded inputs have changed |
+| `shared_pools` | compares the recorded variables, libraries and settings with those of a queue's pools |
 | `declared_files` | keeps the digests of the files that a study declares |
 """

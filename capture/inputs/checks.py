@@ -14,11 +14,13 @@ from functools import cache, cached_property
 from typing import Any, Final, NamedTuple
 
 from ...common.system import system
+from ...sources.ambient import read_ambient
+from ...sources.distributions import find_distributions, read_version
 from ..code.variables import MISSING, SETUP, digest_of_text, digest_of_variable
 from ..state.seeds import NEVER, seed_warning, seeds_of_program
 from . import record as inputs
-from .ambient import read_ambient
 from .record import LIBRARY, OUTPUTS, TESTED, UPDATED, VARIABLE, WRITTEN, Record, State
+from .shared_pools import RunningPool, explain_uncompared_variable, find_difference, is_from_environment
 from .unchecked import Declarations, explain, find_undeclared
 
 _REPEATED: Final = "this applies to reused results: "
@@ -44,6 +46,7 @@ class Viewpoint(NamedTuple):
     overridden: Collection[str] = ()  # the variables that the program has changed since it started its pool
     is_mpi_batch: bool = False  # whether the function is an MPI batch task of a pool
     declarations: Declarations = Declarations()
+    sent: Collection[str] = ()  # the variables of the option `env`, on which the ids of results depend
 
 
 class _Writer(NamedTuple):
@@ -58,7 +61,7 @@ class _Writer(NamedTuple):
 class Verdict(NamedTuple):
     """The label of an input that has changed, or "" if there is none, and the paths of the call's outputs.
 
-    `unchecked` explains why the result serves only an interrupted run, or is "".
+    `unchecked` explains why the result cannot be checked, so that it serves only an interrupted run, or is "".
     """
 
     changed: str = ""
@@ -77,10 +80,15 @@ def setup_warning(name: str, had_setup: bool) -> str:
 class InputCheck:
     """Checks the records that one lookup has found. Each input is examined only once.
 
-    `writers` has the futures of the calls that run again, by the paths of their outputs.
+    `writers` has the futures of the calls that run again, by the paths of their outputs. `pools` are the shared pools
+    that could run the calls now.
     """
 
-    def __init__(self, view: Viewpoint, warn: Callable[[str], None], writers: Mapping[str, Future[Any]]) -> None:
+    def __init__(
+        self, view: Viewpoint, warn: Callable[[str], None], writers: Mapping[str, Future[Any]],
+        pools: Sequence[RunningPool] = (),
+    ) -> None:  # fmt: skip
+        self._pools = pools
         self._view = view
         self._warn = warn
         self._writers = writers
@@ -100,7 +108,7 @@ class InputCheck:
         for position, data in enumerate(packed):
             record = records[data]
             for kind, name, state in record.inputs if verdicts[position].outputs else ():
-                if kind in (WRITTEN, UPDATED):
+                if kind in (WRITTEN, UPDATED) and not self._is_out_of_sight(record, kind, name):
                     writer = _Writer(position, kind, state, self._is_unchanged(record, kind, name, state))
                     writers_by_path.setdefault(self._resolve_output(record, name), []).append(writer)
 
@@ -113,7 +121,8 @@ class InputCheck:
         """Return the verdict for a record, without looking at the files that the call has written or updated."""
         outputs = [self._resolve_output(record, name) for kind, name, _ in record.inputs if kind in OUTPUTS]
         marks = find_undeclared(record, self._view.declarations)
-        return Verdict(self._find_changed_read(record), outputs, explain(marks) if marks else "")
+        unchecked = explain(marks) if marks else self._explain_uncompared(record)
+        return Verdict(self._find_changed_read(record), outputs, unchecked)
 
     def _select_outdated_writers(self, path: str, writers: list[_Writer], verdicts: list[Verdict]) -> list[int]:
         """Return the positions of the calls that have to run again for the sake of a file that they have written.
@@ -142,7 +151,7 @@ class InputCheck:
         record = Record.unpack(packed)
         verdict = self._judge(record)
         if record.version < inputs.VERSION:  # No file says whether its run has finished, but the call has not.
-            verdict = verdict._replace(unchecked="")
+            verdict = verdict._replace(unchecked=self._explain_uncompared(record))
         missing = [path for path in verdict.outputs if not os.path.exists(path)]
         if missing and not verdict.changed:
             return verdict._replace(changed=f"the file {missing[0]}")
@@ -156,13 +165,50 @@ class InputCheck:
         if self._view.setup and record.of_setup and (changed := self._check_setup(record.of_setup, record.directory)):
             return changed
         for kind, name, state in record.inputs:
-            if kind not in (WRITTEN, UPDATED) and not self._is_unchanged(record, kind, name, state):
+            is_compared_later = kind in (WRITTEN, UPDATED, LIBRARY) or is_from_environment(kind, name)
+            if is_compared_later or self._is_unchanged(record, kind, name, state):
+                continue
+            if not self._is_out_of_sight(record, kind, name):
+                return self._label(kind, name)
+
+        if self._view.is_local:
+            return self._compare_with_program(record)
+        return find_difference(record, self._pools, self._view.sent) if self._pools else ""
+
+    def _compare_with_program(self, record: Record) -> str:
+        """Return the label of a variable, a library or a setting in which this program differs from a record, or ""."""
+        for kind, name, state in record.inputs:
+            # The program's variables say nothing about those of a shared pool.
+            is_compared = kind == LIBRARY or (self._view.is_local and is_from_environment(kind, name))
+            if is_compared and not self._is_same(kind, name, state):
                 return self._label(kind, name)
 
         for label, recorded, present in zip(_AMBIENT_LABELS, record.ambient, read_ambient(), strict=False):
             if recorded != present:
                 return label
         return ""
+
+    def _explain_uncompared(self, record: Record) -> str:
+        """Return why an input of a shared pool's result cannot be compared, or "" if all of them can."""
+        if self._view.is_local:
+            return ""
+        for kind, name, state in record.inputs:
+            if self._is_out_of_sight(record, kind, name) and not self._is_unchanged(record, kind, name, state):
+                return f"this program cannot see {self._label(kind, name)}, which the calls have used on {record.host}"
+        if reason := explain_uncompared_variable(record, bool(self._pools), self._view.sent):
+            return reason
+
+        # Without a pool, a result still holds if it comes from the libraries and settings that this program has.
+        if not self._pools and (label := self._compare_with_program(record)):
+            return f"no running pool reports its environment, and this program differs from the calls in {label}"
+        return ""
+
+    def _is_out_of_sight(self, record: Record, kind: int, name: str) -> bool:
+        """Return whether an input is a path that a shared pool has used on another host, and that is missing here."""
+        if kind in (VARIABLE, LIBRARY) or self._view.is_local or record.host == socket.gethostname():
+            return False
+        path, _, _ = self._list_candidate_paths(record, name)[0].partition("\0")
+        return not os.path.lexists(path)
 
     def give_notices(self, packed: bytes) -> None:
         """Give the warnings that apply to a result or a checkpoint that is reused."""
@@ -206,7 +252,7 @@ class InputCheck:
         return record.host != socket.gethostname() and self._is_same(TESTED, directory, (None, MISSING))
 
     def _is_unchanged(self, record: Record, kind: int, name: str, state: State) -> bool:
-        """Return whether an input is unchanged. An input that this program cannot see counts as changed."""
+        """Return whether this program sees an input as it was recorded."""
         if kind in (VARIABLE, LIBRARY):
             return self._is_same(kind, name, state)
         return all(self._is_same(kind, path, state) for path in self._list_candidate_paths(record, name))
@@ -240,7 +286,7 @@ class InputCheck:
         if kind == VARIABLE:
             return self._digest_variable(name) == digest
         if kind == LIBRARY:
-            return name in self._distributions and inputs.read_version(self._distributions[name]) == digest
+            return name in self._distributions and read_version(self._distributions[name]) == digest
 
         # This is a path. Refresh its cached status, and its directory too, since NFS also remembers missing names.
         path, _, _ = name.partition("\0")
@@ -262,7 +308,7 @@ class InputCheck:
 
     @cached_property
     def _distributions(self) -> dict[str, str]:
-        return inputs.find_distributions()
+        return find_distributions()
 
     def _label(self, kind: int, name: str) -> str:
         """Return the name of an input as users see it."""

@@ -16,6 +16,7 @@ from typing import Final
 
 from ...common.system import system
 from ...sources import modules
+from ...sources.distributions import canonicalize_name, find_distributions, read_metadata_file, read_version
 from ...sources.modules import attributes_of
 from ..code.variables import SETUP, SETUP_PATH, digest_of_variable
 from .footprint import Inputs
@@ -26,10 +27,6 @@ from .record import (
     TESTED,
     UNKNOWN,
     VARIABLE,
-    canonicalize_name,
-    find_distributions,
-    read_metadata_file,
-    read_version,
     state_of,
     status_of,
 )

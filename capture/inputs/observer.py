@@ -20,6 +20,7 @@ from urllib.parse import unquote
 
 from ...common.audit_hook import REQUEST_EVENT, listen
 from ...common.system import system
+from ...sources.ambient import VOLATILE
 from ...sources.modules import attributes_of, codes_in
 from ..code.variables import (
     LIBRARY_PATH,
@@ -28,7 +29,6 @@ from ..code.variables import (
     OF_SETUP,
     PATH_BEFORE,
     SETUP,
-    VOLATILE,
     digest_of_text,
     digest_of_variable,
 )

@@ -9,14 +9,12 @@ times and inode, and shows without reading the file that it is unchanged.
 
 import glob
 import os
-import re
 import shutil
 import stat
 import sys
 import time
 import zlib
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
 from functools import lru_cache
 from hashlib import file_digest, sha256
 from typing import Final, NamedTuple
@@ -72,6 +70,7 @@ class Record(NamedTuple):
     of_setup: bytes = b""  # the packed record of the files that these commands have used, unless they only assign
     version: int = 0
     ambient: Sequence[str] = ()  # the fields of `Ambient`
+    pool: Sequence[str] = ()  # the fields of `PoolDigests`, unless the pool was private
 
     def pack(self) -> bytes:
         return zlib.compress(msgpack.packb(self, unicode_errors="surrogateescape"), 1)
@@ -279,38 +278,3 @@ def find_library_file(name: str, entries: str | None = None) -> str:
 
     paths = (os.path.abspath(os.path.join(directory, name)) for directory in entries.split(os.pathsep))
     return next(filter(os.path.isfile, paths), "")
-
-
-def canonicalize_name(distribution: str) -> str:
-    return re.sub(r"[-_.]+", "_", distribution).lower()
-
-
-def find_distributions() -> dict[str, str]:
-    """Return the metadata directory of each installed distribution, by its canonical name."""
-    directories: dict[str, str] = {}
-    for directory in sys.path:
-        with suppress(OSError, TypeError):
-            for name in sorted(os.listdir(directory or ".")):
-                if name.endswith((".dist-info", ".egg-info")):
-                    # A name looks like "numpy-2.0.1.dist-info". The first directory in `sys.path` wins.
-                    distribution = canonicalize_name(name.rpartition(".")[0].split("-")[0])
-                    directories.setdefault(distribution, os.path.join(directory, name))
-    return directories
-
-
-def read_version(metadata: str) -> bytes:
-    """Return the version of the distribution with this metadata directory, and its commit if it came from Git."""
-    match = re.search(r'"commit_id": *"(\w+)"', read_metadata_file(metadata, "direct_url.json"))
-    commit = match[1] if match else None
-    stem = os.path.basename(metadata).rpartition(".")[0]  # such as "numpy-2.0.1"
-    _, _, version = stem.partition("-")
-    return os.fsencode(f"{version} {commit}")
-
-
-def read_metadata_file(metadata: str, name: str) -> str:
-    """Return the contents of a file in a metadata directory, or "" if the distribution does not have that file."""
-    try:
-        with open(os.path.join(metadata, name), encoding="utf-8", errors="replace") as file:
-            return file.read()
-    except OSError:
-        return ""

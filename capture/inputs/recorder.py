@@ -21,10 +21,11 @@ from typing import Any, Final, NamedTuple
 
 from ...common.system import system
 from ...protocol.reuse import unpack_record_options
+from ...sources.ambient import LOCALE_VARIABLES, has_locale, read_ambient
 from ...sources.modules import own_path
+from ...sources.pool_environment import read_pool_digests
 from ..code.surroundings import matching_files
 from ..code.variables import MISSING, SETUP, SETUP_FILES
-from .ambient import LOCALE_VARIABLES, has_locale, read_ambient
 from .footprint import Footprint, Inputs
 from .libraries import SERVER_CLIENTS, find_compiled_files, find_unwatched_libraries, libraries_of
 from .objects import NUMBERS, Findings, hash_user_state
@@ -50,6 +51,7 @@ from .record import (
     state_of_mapped,
     status_of,
 )
+from .shared_pools import is_from_environment
 from .unchecked import CHILDREN, DATE, EARLIER_RELEASE, IN_COMPILED, IN_LIBRARY, IN_SUBPROCESS, SERVER
 
 BETWEEN_MAX: Final = 1_000  # the most inputs that are recorded between two recorded calls
@@ -104,6 +106,7 @@ class Recorder:
         self.project = ""
         self.is_portable = False
         self._private_prefix = private
+        self._pool = read_pool_digests()
         self._recordings: list[Recording] = []  # the calls that are running
         self._between: Footprint | None = None  # what start hooks and calls without reuse have used
         self._inherited: Inputs = {}
@@ -252,6 +255,10 @@ class Recorder:
                 footprint.append(name, start=stamp[0])
             elif kind in OUTPUTS:
                 footprint.write(name, replaces=kind == WRITTEN)
+            elif record.pool != self._pool and is_from_environment(kind, name):
+                # The new record names only this pool, so it must not vouch for another pool's value.
+                is_same = self._observer.describe_variables([name]).get((kind, name)) == state
+                earlier_inputs[kind, name] = state if is_same else UNKNOWN
             else:
                 earlier_inputs[kind, name] = state
 
@@ -490,7 +497,7 @@ class Recorder:
         of_setup = bytes.fromhex(os.environ.get(SETUP_FILES, ""))
         ambient = recording.options.ambient or read_ambient()
         fields = self.project, _host(), sys.prefix, recording.is_incomplete, setup, of_setup, VERSION, ambient
-        return Record((*inputs,), *fields).pack()
+        return Record((*inputs,), *fields, self._pool).pack()
 
     def _merge_older_inputs(self, all_inputs: Inputs, older_inputs: Iterable[Inputs]) -> None:
         """Add the older inputs to `all_inputs`, except the files that the call has written.

@@ -13,11 +13,11 @@ from pathlib import PurePath
 from types import FunctionType
 from typing import Final
 
+from ...sources.ambient import VOLATILE
 from ...sources.modules import attributes_of, find_user_modules, sources_of
 from ..code.constants import ATOMS
 from ..code.keys import CACHE, Key, value_at
 from ..code.script import split_dotted_name
-from ..code.variables import VOLATILE
 from .reach import MOMENT_FUNCTIONS, PROCESS_FUNCTIONS
 
 _PLACEHOLDERS: Final[dict[str, object]] = {"None": None, "{}": {}, "[]": [], "set()": set()}  # by their source

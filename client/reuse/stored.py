@@ -13,12 +13,13 @@ from weakref import WeakValueDictionary
 from ...capture.fingerprint import ArgumentDigest, Parts, digest_of_parts
 from ...capture.inputs.checks import InputCheck, Viewpoint
 from ...capture.inputs.record import ALL_RANKS, Record
+from ...capture.inputs.shared_pools import RunningPool, unpack_pools
 from ...common.errors import AlreadyExists, PermissionDenied
 from ...common.units import duration_text
 from ...common.warnings import warn
 from ...protocol import values, wire
 from ...protocol.bundles import NO_USER
-from ...protocol.headers import NEEDS, TIME_LIMIT
+from ...protocol.headers import NEEDS, TASK, TIME_LIMIT
 from ...protocol.job_needs import NOTHING
 from ...protocol.message_options import PROPERTIES
 from ...protocol.reuse import INPUTS, LOOKUPS_MAX, OTHER_CODE, Stored
@@ -128,6 +129,7 @@ class StoredResults:
         self.reported: set[str] = set()  # the tasks of which the user has been told that their results are unchecked
         self._connection = connection
         self._user = ""
+        self._pools: Sequence[RunningPool] = ()  # the shared pools that could run the calls of the latest lookup
         self._checked_ages: set[int] = set()  # the values of `reuse` that were compared with the queue's options
         # The parts that changed since the last run, by the function's name and the digest of its parts.
         self._changes: dict[tuple[str, bytes], list[str]] = {}
@@ -177,7 +179,7 @@ class StoredResults:
         `records` has a packed record for each call, which lists the files and other inputs that its job has used. An
         unchecked result is kept if the user has declared it reusable, or if this run continues the one that made it.
         """
-        check = InputCheck(self.viewpoint, self._warn_once, self.writers)
+        check = InputCheck(self.viewpoint, self._warn_once, self.writers, self._pools)
         continued_offsets = set[int]()
         reused_records = set[bytes]()
         for call, record, verdict in zip(calls, records, check.check_records(records), strict=True):
@@ -218,7 +220,7 @@ class StoredResults:
         # the job's record, so such a job counts as done.
         flagged = [offset for call, offset in earlier_jobs if call.state == Stored.OTHER_CODE and offset in recorded]
         other_code_flags = yield from self._fetch_saved_values(OTHER_CODE, flagged)
-        check = InputCheck(self.viewpoint, self._warn_once, {})  # {} says that no call is expected to write files.
+        check = InputCheck(self.viewpoint, self._warn_once, {}, self._pools)  # No call is expected to write files.
 
         finished_calls = list[ReusableCall]()
         for call, offset in earlier_jobs:
@@ -293,7 +295,11 @@ class StoredResults:
         """Ask the broker in one request what it has stored under the calls' ids, and check the recorded inputs."""
         args = {"queue": self.queue, "ids": [call.id for call in calls], "reuse_ms": age_ms}
         args |= self._connection.build_tenant_filter(calls[0].batch.args)  # All calls have the same tenant.
+        if not self.viewpoint.is_local and self._connection.knows_environments:
+            _, headers, _ = part_of(calls[0].batch, [calls[0].index])
+            args["pools_of"] = ((headers and headers[0]) or {}).get(TASK, "")
         body = (yield Request("job_find", args)).body
+        self._pools = unpack_pools(body.get("environments", ()))
 
         # For each call, the reply has the offset of its job or None, and a `Stored` state. It also lists the offsets of
         # the jobs with saved values, and rows with a job's offset followed by its `Terms`.

@@ -12,13 +12,13 @@ from itertools import repeat
 from typing import Any, Final
 
 from ...capture.fingerprint import ArgumentDigest, Fingerprint, Scope, read_loaded_sources
-from ...capture.inputs.ambient import read_ambient
 from ...capture.inputs.checks import Viewpoint
 from ...capture.inputs.unchecked import Declarations
 from ...capture.objects.digests import Doubt
 from ...protocol import values
 from ...protocol.headers import DIGITS, FROM, FROM_PARENTS, FROM_TEXT, LABELS, POSITIONAL, RECORDED, REUSE, TYPED
 from ...protocol.reuse import RecordOptions
+from ...sources.ambient import read_ambient
 from ..connection.queue_ref import QueueRef
 from ..connection.steps import Steps
 from ..jobs.inputs import identify_parents

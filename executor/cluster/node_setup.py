@@ -15,8 +15,9 @@ from string import Template
 from typing import Final
 
 from ...capture.code.script import script_texts, top_level
-from ...capture.code.variables import VOLATILE, digest_of_text
+from ...capture.code.variables import digest_of_text
 from ...common.warnings import warn_once
+from ...sources.ambient import VOLATILE
 
 # This matches a file that is read with `source`, or the name and the value of an assignment.
 _STEP: Final = re.compile(r"(?:^|[\s;&])(?:(?:source|\.)\s+([^\s;&]+)|(\w+)=([^\s;&]*))")

@@ -26,8 +26,9 @@ from ...capture.code.variables import (
     digest_of_variable,
 )
 from ...capture.inputs.origins import is_data
-from ...capture.inputs.record import LINK, LISTED, READ, Record, read_metadata_file, state_of
+from ...capture.inputs.record import LINK, LISTED, READ, Record, state_of
 from ...common.errors import InvalidArgument
+from ...sources.distributions import read_metadata_file
 
 _SOURCED: Final = "PENSTOCK_SOURCED"  # Each of its lines has a working directory, a tab, and a file that bash has run.
 _ASSIGNS: Final = re.compile(r"""\s*(export\s+)?(\w+=[\w$/:.,+~{}"'-]*(\s+|$))*""")

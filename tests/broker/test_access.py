@@ -28,6 +28,8 @@ from penstock.protocol.kinds import Name, QueueName
 from penstock.protocol.operations import OPERATIONS, Operation
 from penstock.protocol.version import VERSION
 
+from .test_pool_reports import report
+
 REALM = "0f" * 16
 HOUR_MS = 3_600_000
 ROLES_OF = {
@@ -612,6 +614,14 @@ def test_the_stream_of_outcomes_has_only_what_one_may_see(office: Office) -> Non
     assert found.ok["outcomes"] == ((0, 1, "done", ""), (2, 2, "done", ""))
     assert found.bodies == [b"r0", b"r2", b"r3"]
     assert lea.do("outcomes", queue="q", after=0).bodies == [b"r0", b"r1", b"r2", b"r3"]
+
+
+def test_a_user_who_may_only_push_learns_whether_the_pools_have_changed(office: Office) -> None:
+    environment = "utc", "utf-8", "variables", "libraries"
+    assert report(office["lea"], "q", environment=environment).ok == {}
+    office["pia"].do("append", wire.pack_payload([b"a"]), queue="q", count=1, ids=["a"])
+    assert office["pia"].do("job_find", queue="q", ids=["a"], pools_of="").ok["environments"] == (environment,)
+    assert "environments" not in office["paul"].do("job_find", queue="q", ids=["a"], pools_of="").ok
 
 
 def test_an_id_leads_only_its_submitter_to_the_job(office: Office) -> None:

@@ -7,6 +7,7 @@ from kit.world import Client, Reply, World
 from penstock.broker.node.pool_failures import FAILURES_MAX, RETENTION_MS
 from penstock.broker.node.pool_reports import LISTED_MAX, REPORT_TIMEOUT_MS
 from penstock.client.types.info import HandlerInfo, PoolInfo, WorkerInfo
+from penstock.protocol import wire
 from penstock.protocol.headers import TASK
 from penstock.protocol.limits import WORKERS_MAX
 from penstock.protocol.operations import HANDLER, WORKER
@@ -155,3 +156,27 @@ def test_failures_of_pools_are_bounded_and_expire() -> None:
     for _ in range(RETENTION_MS // 1_000):
         world.advance(1_000)
     assert fail(Client(world, "later"), 1) == []
+
+
+def test_a_lookup_names_the_environments_of_the_pools_that_would_take_the_job() -> None:
+    world = World()
+    user = Client(world, "user")
+    user.do("create", name="q", kind="queue")
+    pools = {host: Client(world, host) for host in ("a", "twin", "b", "stopping", "drained", "killed", "other", "old")}
+    for host, pool in pools.items():
+        about = {"runs": [("q", "subtract" if host == "other" else "add")]}
+        if host != "old":
+            about["environment"] = ("utc", "utf-8", "a" if host == "twin" else host, "")
+        assert report(pool, "q", host=host, phase="stopping" if host == "stopping" else "ready", **about).ok == {}
+    user.do("pool_drain", pool="drained")
+    world.node.forget_connections([pools["killed"].route], world.now_ms)
+
+    def find(**args: Any) -> list[str]:
+        return [row[2] for row in user.do("job_find", queue="q", ids=["call"], **args).ok.get("environments", ())]
+
+    assert find(pools_of="add") == []  # There is no job yet.
+    user.do("append", wire.pack_payload([b"a"]), queue="q", count=1, ids=["call"])
+    assert find(pools_of="add") == ["a", "b"]
+    assert find(pools_of="") == ["a", "b", "other"]
+    assert find() == []
+    assert not any("environment" in item for item in user.do("pools").ok["items"])
