@@ -418,7 +418,7 @@ def test_a_shared_broker_reuses_results_only_while_their_files_are_unchanged(des
 
 
 @pytest.mark.long
-def test_a_variable_that_only_the_pool_has_causes_one_warning(desk):
+def test_a_variable_that_only_the_pool_has_does_not_prevent_reuse(desk):
     desk.write("lab.py", TASKS)
     desk.environment["LAB_LOGIN"] = "secret"
     desk.pool("--tasks", "lab")
@@ -430,7 +430,7 @@ def test_a_variable_that_only_the_pool_has_causes_one_warning(desk):
     """
     assert desk.python(script).stdout == "6 0 ()\n"
     again = desk.python(script)
-    assert (again.stdout, again.stderr.count("cannot see the environment variable LAB_LOGIN")) == ("6 0 ()\n", 1)
+    assert (again.stdout, again.stderr) == ("6 0 ()\n", "")
 
 
 @pytest.mark.long
