@@ -1,5 +1,6 @@
 """The names that clients, pools and the broker share for reusing results."""
 
+from collections.abc import Mapping
 from enum import StrEnum
 from functools import lru_cache
 from typing import Final, NamedTuple
@@ -45,6 +46,16 @@ def unpack_record_options(header: str) -> RecordOptions:
     function, *flags = start.split("+")
     ambient = Ambient(*settings) if len(settings) == len(Ambient._fields) else None
     return RecordOptions(function, "version" in flags, "files" in flags, "age" in flags, ambient)
+
+
+def pack_seeds(seeds: Mapping[str, str]) -> str:
+    """Return the header SEEDS for the digests of a program's global generators, which are given by package."""
+    return " ".join(f"{package}={digest}" for package, digest in sorted(seeds.items()))
+
+
+def unpack_seeds(header: str) -> dict[str, str]:
+    items = (item.partition("=") for item in header.split())
+    return {package: digest for package, _, digest in items}
 
 
 class Stored(StrEnum):

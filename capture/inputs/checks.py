@@ -11,13 +11,14 @@ import socket
 from collections.abc import Callable, Collection, Mapping, Sequence
 from concurrent.futures import Future
 from functools import cache, cached_property
+from types import MappingProxyType
 from typing import Any, Final, NamedTuple
 
 from ...common.system import system
+from ...protocol.reuse import pack_seeds
 from ...sources.ambient import read_ambient
 from ...sources.distributions import find_distributions, read_version
 from ..code.variables import MISSING, SETUP, digest_of_text, digest_of_variable
-from ..state.seeds import NEVER, seed_warning, seeds_of_program
 from . import record as inputs
 from .record import LIBRARY, OUTPUTS, TESTED, UPDATED, VARIABLE, WRITTEN, Record, State
 from .shared_pools import RunningPool, explain_uncompared_variable, find_difference, is_from_environment
@@ -25,7 +26,7 @@ from .unchecked import Declarations, explain, find_undeclared
 
 _REPEATED: Final = "this applies to reused results: "
 # A VARIABLE whose name starts like this stands for something that the user may have to be told on reuse.
-_NOTICE_PREFIXES: Final = (inputs.JOB_SIZE, inputs.WARNED, inputs.DRAWN)
+_NOTICE_PREFIXES: Final = (inputs.JOB_SIZE, inputs.WARNED)
 _LABELS: Final = {VARIABLE: "the environment variable ", LIBRARY: "the library "}
 _AMBIENT_LABELS: Final = ("the time zone", "the default encoding")
 
@@ -47,6 +48,7 @@ class Viewpoint(NamedTuple):
     is_mpi_batch: bool = False  # whether the function is an MPI batch task of a pool
     declarations: Declarations = Declarations()
     sent: Collection[str] = ()  # the variables of the option `env`, on which the ids of results depend
+    seeds: Mapping[str, str] = MappingProxyType({})  # the result of `digest_seeds` when the calls are submitted
 
 
 class _Writer(NamedTuple):
@@ -62,11 +64,13 @@ class Verdict(NamedTuple):
     """The label of an input that has changed, or "" if there is none, and the paths of the call's outputs.
 
     `unchecked` explains why the result cannot be checked, so that it serves only an interrupted run, or is "".
+    If the call has drawn random numbers under another seed, `new_seeds` has the present digests of those generators.
     """
 
     changed: str = ""
     outputs: Sequence[str] = ()
     unchecked: str = ""
+    new_seeds: str = ""
 
 
 def setup_warning(name: str, had_setup: bool) -> str:
@@ -122,7 +126,17 @@ class InputCheck:
         outputs = [self._resolve_output(record, name) for kind, name, _ in record.inputs if kind in OUTPUTS]
         marks = find_undeclared(record, self._view.declarations)
         unchecked = explain(marks) if marks else self._explain_uncompared(record)
-        return Verdict(self._find_changed_read(record), outputs, unchecked)
+        changed = self._find_changed_read(record)
+
+        # Each draw is a pair of a package and the digest of its generator.
+        names = (name for kind, name, _ in record.inputs if kind == VARIABLE)
+        draws = [name.removeprefix(inputs.DRAWN).split() for name in names if name.startswith(inputs.DRAWN)]
+        seeds = {package: self._view.seeds.get(package, inputs.UNSEEDED) for package, _ in draws}
+        new_seeds = ""
+        if reseeded := [package for package, digest in draws if digest != seeds[package]]:
+            changed = changed or f"the seed of {reseeded[0]}"
+            new_seeds = pack_seeds(seeds)
+        return Verdict(changed, outputs, unchecked, new_seeds)
 
     def _select_outdated_writers(self, path: str, writers: list[_Writer], verdicts: list[Verdict]) -> list[int]:
         """Return the positions of the calls that have to run again for the sake of a file that they have written.
@@ -228,12 +242,6 @@ class InputCheck:
             self._warn(_REPEATED + inputs.JOB_SIZE_WARNING)
         elif name.startswith(inputs.WARNED):
             self._warn(_REPEATED + name.removeprefix(inputs.WARNED))
-        elif name.startswith(inputs.DRAWN):
-            # The call has drawn random numbers from `package`. `when` is when its worker seeded that generator: never,
-            # on import or later. Warn if the program seeds it at a later stage, because the call has not seen that.
-            package, when = name.removeprefix(inputs.DRAWN).split()
-            if seeds_of_program().get(package, NEVER) > int(when):
-                self._warn(seed_warning(self._view.name, package))
 
     def _find_changed_setup_file(self, packed: bytes, directory: str) -> str:
         """Return the label of the first changed file in the packed record of a `setup`, or "" if there is none.

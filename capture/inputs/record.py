@@ -43,7 +43,9 @@ _END: Final = b"\0inputs"  # No pickle ends like this.
 IN_PATH: Final = "PATH, at the program "  # With this prefix, a VARIABLE stands for the place of that program.
 IN_LIBRARY_PATH: Final = "LD_LIBRARY_PATH, at the library "
 FROM_SETUP: Final = "of `setup`, "  # The name of a variable follows, which the program may override.
-DRAWN: Final = "the random numbers of "  # A package and a constant of `state.seeds` follow this prefix.
+# A package follows this prefix, and then the digest of the state that its generator had in the program, or UNSEEDED.
+DRAWN: Final = "the random numbers of "
+UNSEEDED: Final = "0"
 ALL_RANKS: Final = "the inputs of all ranks"  # Stored records of MPI batches without this mark have one rank's inputs.
 WARNED: Final = "the warning that "  # A worker's warning follows this prefix, so that it is repeated on reuse.
 JOB_SIZE: Final = "the size of the batch job"  # This VARIABLE marks a call that asks for it, itself or through mpiexec.

@@ -70,6 +70,7 @@ class Recording:
 
     footprint: Footprint | None = None  # It is created when the call first uses something.
     earlier_inputs: Inputs | None = None  # the inputs of earlier attempts, whose checkpoint the call may continue from
+    marks: tuple[str, ...] = ()  # the names of further missing variables for the record
     is_incomplete = False
     started_s = 0.0
     modules: frozenset[str] = frozenset()
@@ -216,7 +217,7 @@ class Recorder:
 
         self._add_unseen_inputs(recording)
         self._add_open_outputs(recording)
-        marks = self._list_marks(recording)
+        marks = self._list_marks(recording) + recording.marks
         if self._observer.has_set_locale or has_locale():
             variables = self._observer.describe_variables(LOCALE_VARIABLES)
             recording.earlier_inputs = variables | (recording.earlier_inputs or {})

@@ -14,7 +14,8 @@ before it is sent.
 | `libraries` | lists what the script has done to libraries, including those settings |
 | `unrepeated` | refuses a call, or warns, if the script has statements that this list misses |
 | `imports` | runs a function as soon as a module has been imported |
-| `seeds` | notices calls that rely on how the program has seeded its random numbers |
+| `seeds` | finds out which global generators of random numbers the program has seeded |
+| `draws` | notices the calls that draw from these generators |
 | `rank_analysis` | finds what a module derives from an MPI communicator |
 | `ranks` | uses that analysis to decide which globals the ranks keep, and checks MPI calls |
 | `packing` | pickles one value, without the parts that a worker has itself |

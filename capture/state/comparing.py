@@ -56,6 +56,10 @@ def make_demand(key: Key, contents: Contents, homes: Mapping[int, Key], is_set_b
     return Demand(is_set_by_script, _list_relative_digests(key, homes), _digest_loosely(key, homes), versions)
 
 
+def format_key(key: Key) -> str:
+    return ".".join(key).replace(".[", "[")
+
+
 class Comparison:
     """Compares one description with this process. It neither imports nor unpickles anything.
 
@@ -113,7 +117,7 @@ class Comparison:
         if self._is_equal(key, digest, homes):
             return
 
-        name = ".".join(key).replace(".[", "[")
+        name = format_key(key)
         demand = self._demands.get(key)
         if demand is None or demand.is_set_by_script:
             self._record_difference(key, name)

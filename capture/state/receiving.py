@@ -166,8 +166,11 @@ class Receiver:
         self._original_variables: dict[str, str | None] = {}  # this process's values, before the program's arrived
         self._initialized: set[object] = set()  # the keys and settings that the initializer has changed, which stay
 
-    def take(self, description: Mapping[str, Any]) -> None:
-        """Bring this process into the state that the program has described."""
+    def take(self, description: Mapping[str, Any], on_imported: Callable[[], object]) -> None:
+        """Bring this process into the state that the program has described.
+
+        `on_imported` is called when the modules have been imported, and still have their own values.
+        """
         # Take `sys.argv` and the environment first. An MPI rank keeps the variables that it derives from its rank:
         # their value is set to None in a copy of the description.
         rank_surroundings = description.get("around_ranks") if is_on_ranks() else None
@@ -183,6 +186,7 @@ class Receiver:
         # Import the modules, which may need Django. On an MPI rank, also protect or report what they have configured.
         self._take_changes([change for change in changes if _is_call_of_django(change)])
         self._import_modules(description, new_values)
+        on_imported()
         if rank_surroundings:
             self._warn_of_settings(changes, rank_surroundings["configured"])
             if rank_surroundings["has_logging"]:

@@ -1,10 +1,9 @@
-"""Notices calls that rely on a seed of the program, which MPI ranks and the calls of a study do not get.
+"""Finds out which global generators of random numbers a program has seeded, and digests their states.
 
-If each of these calls continued the program's random numbers, they would all draw the same ones. So the program reports
-which global generators it has seeded, and a worker observes from which ones a call draws without seeding them first.
+MPI ranks and calls that may be reused do not get these states, because they would all draw the same numbers. But a user
+who changes a seed expects new numbers, so the state is an input of the calls that draw. `draws.py` finds those calls.
 """
 
-import _random
 import pickle
 import random
 import re
@@ -12,6 +11,7 @@ import sys
 from collections.abc import Iterable, Iterator
 from functools import lru_cache
 from hashlib import sha256
+from itertools import pairwise
 from os import fsencode
 from typing import Any, Final
 
@@ -22,6 +22,14 @@ from ..objects.contents import is_generator, is_own_module
 
 NEVER, ON_IMPORT, LATER = range(3)  # when a process has seeded a generator
 _SEEDING: Final = rb"(?:seed|seed_everything)\(\s*(?!None\b)[^\s)]"
+# The source of a call that may seed each global generator, where the generator does not show it. Python's pattern
+# leaves out `numpy.random.seed` and `torch.manual_seed`.
+_HIDDEN_SEEDING: Final = {
+    "random": rb"(?<!\.random\.)(?<!manual_)" + _SEEDING + rb"|random\.setstate\(|\bseed as\b",
+    "numpy": rb"random\.set_(state|bit_generator)\(",
+    "torch": rb"torch\.(manual_seed|set_rng_state)\(",
+}
+_TWISTER_WORDS: Final = 624  # the number of 32-bit words in the state of Python's generator
 _OWN_SEEDING: Final = rb"(?:seed|default_rng|Random|RandomState|Generator)\(\s*(?!None\b)[^\s)]"
 
 
@@ -44,18 +52,17 @@ def seeds_of_program() -> dict[str, int]:
 
     The time is ON_IMPORT or LATER, and is found by searching the sources for calls that set a seed.
     """
-    # The generators of NumPy and PyTorch show whether they have a seed. If no source has the call, assume LATER.
-    seed_times = {
-        name: _find_call_time(_SEEDING) or LATER
-        for name, generator in _list_generators()
-        if name != "random" and _is_seeded(name, generator)
+    return {
+        package: _find_call_time(_HIDDEN_SEEDING[package] if package == "random" else _SEEDING) or LATER
+        for package, _ in _list_seeded_generators()
     }
-    # Python's generator does not show whether it has had a seed, so only the sources can tell.
-    # The pattern leaves out `numpy.random.seed` and `torch.manual_seed`.
-    python_seed_time = _find_call_time(rb"(?<!\.random\.)(?<!manual_)" + _SEEDING)
-    if python_seed_time != NEVER:
-        seed_times["random"] = python_seed_time
-    return seed_times
+
+
+def digest_seeds() -> dict[str, str]:
+    """Return the digest of the present state of each global generator that this program has seeded, by package."""
+    return {
+        package: sha256(_dump_state(generator)).hexdigest()[:16] for package, generator in _list_seeded_generators()
+    }
 
 
 def may_seed_own_generators(when: int = LATER) -> bool:
@@ -71,77 +78,52 @@ def digest_of_generators(objects: Iterable[Any]) -> bytes:
     return sha256(b"".join(states)).digest()[:8] if states else b""
 
 
-class Draws:
-    """Observes the global generators of a worker. Create it before the user's modules are imported."""
-
-    def __init__(self) -> None:
-        self._is_new = True  # true until the first call has finished
-        self._states_before: dict[str, bytes] = {}
-        self._has_prior_seed: dict[str, bool] = {}  # whether each generator has had a seed outside the calls
-        # `random.seed` is a bound method, so only a class behind `Random` sees all its calls.
-        members = {"__module__": "random", "__reduce__": lambda generator: (random.Random, (), generator.getstate())}
-        vars(random)["_inst"].__class__ = type("Random", (random.Random, _SeedTracker), members)
-
-    def begin(self) -> None:
-        """Save the state of each global generator before a call, and reset its seed marker so that a new seed shows."""
-        for name, generator in _list_generators():
-            # A seed from before the first call was set outside the calls.
-            if not self._has_prior_seed.get(name):
-                self._has_prior_seed[name] = self._is_new and _is_seeded(name, generator)
-            self._states_before[name] = _dump_state(generator)
-            # The marker of Python's generator is an attribute. That of NumPy's is a missing seed sequence.
-            if name == "random":
-                generator.is_seeded = False
-            elif name == "numpy" and _is_seeded(name, generator):
-                # `seed` removes the seed sequence, so put one back without changing the state.
-                bit_generator = generator._bit_generator
-                bit_generator.__setstate__((bit_generator.state, sys.modules["numpy.random"].SeedSequence(0)))
-
-    def record_import_seeds(self) -> None:
-        """Count the seeds since `begin` as those of the modules that this worker has imported."""
-        self._has_prior_seed |= {name: True for name, generator in _list_generators() if _is_seeded(name, generator)}
-
-    def find_unseeded(self) -> Iterator[tuple[str, int]]:
-        """Yield each generator that was used but not seeded since `begin`, and when this worker has seeded it."""
-        self._is_new = False
-        for name, generator in _list_generators():
-            is_seeded = _is_seeded(name, generator)
-            self._has_prior_seed.setdefault(name, is_seeded)
-            if is_seeded:
-                continue
-
-            state = _dump_state(generator)
-            state_before = self._states_before.get(name) or _first_state(name, generator)
-            if state != state_before:
-                yield name, ON_IMPORT if self._has_prior_seed[name] else NEVER
-
-
-class _SeedTracker(_random.Random):
-    def seed(self, value: Any = None, /) -> None:
-        self.is_seeded = True
-        super().seed(value)
-
-
-def _list_generators() -> Iterator[tuple[str, Any]]:
-    """Yield the name of each imported package that has a global generator, and that generator."""
+def _list_seeded_generators() -> Iterator[tuple[str, Any]]:
+    """Yield the name of each package whose global generator this program may have seeded, and that generator."""
     for module, name in GLOBAL_GENERATORS:
-        if (generator := getattr(sys.modules.get(module), name, None)) is not None:
-            yield module.partition(".")[0], generator
+        package = module.partition(".")[0]
+        generator = getattr(sys.modules.get(module), name, None)
+        if generator is not None and _is_seeded(package, generator):
+            yield package, generator
 
 
 def _is_seeded(package: str, generator: Any) -> bool:
-    if package == "numpy":
-        return generator._bit_generator._seed_seq is None  # `seed` discards the entropy that it has started with.
-    if package == "torch":
-        return bool(generator.initial_seed() < 2**32)  # A seed that the user has chosen is taken to be small.
-    return bool(getattr(generator, "is_seeded", False))  # `_SeedTracker` sets this attribute.
+    """Return whether a global generator may have a seed. If it does not show that, the sources decide."""
+    if package == "random":
+        _, state, _ = generator.getstate()
+        is_unused = state[0] == 2**31 and state[-1] == _TWISTER_WORDS  # The last item is the position.
+        if is_unused:
+            return _has_short_seed(state)
+    elif package == "numpy":
+        if generator._bit_generator._seed_seq is None:  # `seed` discards the entropy that it has started with.
+            return True
+    elif generator.initial_seed() < 2**32:  # PyTorch starts with a larger number.
+        return True
+    return _find_call_time(_HIDDEN_SEEDING[package]) != NEVER
 
 
-def _first_state(package: str, generator: Any) -> bytes:
-    """Return the state that an unseeded generator had when a call imported NumPy or PyTorch."""
-    if package == "torch":
-        return _dump_state(type(generator)().manual_seed(generator.initial_seed()))
-    return _dump_state(type(generator._bit_generator)(generator._bit_generator._seed_seq))
+@lru_cache(maxsize=1)
+def _has_short_seed(state: tuple[int, ...]) -> bool:
+    """Return whether the state of an unused generator of Python comes from a seed, and not from the system.
+
+    This undoes the two loops of `init_by_array` in the Mersenne Twister, which repeats the words of a seed until it has
+    624. Without a seed, Python takes 624 random words.
+    """
+
+    def spread(word: int, factor: int) -> int:
+        return (word ^ word >> 30) * factor % 2**32
+
+    start = [19650218]
+    for index in range(1, _TWISTER_WORDS):
+        start.append((spread(start[-1], 1812433253) + index) % 2**32)
+
+    indexes = range(3, _TWISTER_WORDS)  # The loops wrap around, and visit the first words twice.
+    mixed = {index: (state[index] + index) % 2**32 ^ spread(state[index - 1], 1566083941) for index in indexes}
+    seed_words = [
+        (mixed[index] - (start[index] ^ spread(mixed[previous], 1664525))) % 2**32
+        for previous, index in pairwise(indexes)
+    ]
+    return len({*seed_words}) < len(seed_words) / 2
 
 
 def _dump_state(generator: Any) -> bytes:
@@ -150,6 +132,8 @@ def _dump_state(generator: Any) -> bytes:
         return b"" if isinstance(generator, random.SystemRandom) else pickle.dumps(generator.getstate())
     if hasattr(generator, "initial_seed"):
         return bytes(generator.get_state().tolist())
+    if global_generator(generator):  # This state also has the second of two normal numbers.
+        return pickle.dumps(generator.get_state(legacy=False))
     return pickle.dumps(getattr(generator, "_bit_generator", generator).state)
 
 

@@ -47,7 +47,7 @@ from ..objects.contents import (
     is_own_module,
 )
 from ..objects.digests import combine_digests
-from .comparing import SHORT_DIGEST_BYTES, Demand, make_demand
+from .comparing import SHORT_DIGEST_BYTES, Demand, format_key, make_demand
 from .libraries import CALL, SETTING, VALUE, Change, is_covered, list_changes
 from .ranks import find_rank_keys, find_script_changes, is_of_rank, surroundings_of_ranks
 from .reach import Reach, assignments_in, reach_of, uses_of
@@ -331,21 +331,46 @@ class StateSender:
         """
         self._warn_of_command_line(reach)
 
-        unwritten_keys = [key for key in reach.values if is_own_module(key[0]) and key[-1] not in reach.written]
-        values = _read_steady_parts(unwritten_keys, reach, assigned)
-        value_digests = [[key, contents.result[:SHORT_DIGEST_BYTES]] for key, contents in values.items()]
-        value_demands = self._make_demands(values, reach, assigned)
+        values = _read_steady_parts(_list_unwritten_keys(reach), reach, assigned)
+        description = self._describe_comparison(values, reach, assigned)
         change_digests, change_demands = self._digest_changes(reach)
+        description["digests"] += change_digests
+        description["demands"] += change_demands
+        return description if description["digests"] else {}
 
+    def _describe_unsent(self, reach: Reach, assigned: set[Key]) -> dict[str, Any]:
+        """Return what a worker compares in place of the values that it keeps, although it takes all others.
+
+        The item "needed" names the parts that the calls depend on. The others are compared before the worker replaces
+        them with the program's values, because a later call may reach a value that was derived from them.
+        """
+        reached_keys = [key for key in _list_unwritten_keys(reach) if _stays_in_worker(key, assigned)]
+        needed = _read_steady_parts(reached_keys, reach, assigned)
+
+        sent_globals = {key[:2] for key in reach.values if not _stays_in_worker(key, assigned)}
+        all_keys = [(module, name) for module in reach.modules for name in sorted(assignments_in(module).of_process)]
+        replaced = [part for key in all_keys for part in sorted(find_steady_parts(key)) if part[:2] in sent_globals]
+        parts = _read_values(replaced, reach) | needed
+
+        # The script's changes to a global come too late for the values that the module has derived from it.
+        script_keys = {*assigned, *(key[:2] for key, _ in setter_calls())}
+        compared = {
+            part: contents
+            for part, contents in parts.items()
+            if part[:2] in reached_keys or not any(key[: len(part)] == part[: len(key)] for key in script_keys)
+        }
+        if not compared:
+            return {}
+        needed_names = [format_key(part) for part in needed if part in compared]
+        return self._describe_comparison(compared, reach, assigned) | {"needed": needed_names}
+
+    def _describe_comparison(self, values: dict[Key, Contents], reach: Reach, assigned: set[Key]) -> dict[str, Any]:
+        """Return the description from which a `Comparison` learns about these values of the user's."""
         # An MPI rank does not compare the values that depend on the rank. Each entry is a pair (key, is_certain).
         rank_keys = [(key, True) for key in values if key not in assigned and (is_of_rank(key) or is_of_rank(key[:2]))]
-
-        digests = value_digests + change_digests
-        if not digests:
-            return {}
         return {
-            "digests": digests,
-            "demands": [*value_demands, *change_demands],
+            "digests": [[key, contents.result[:SHORT_DIGEST_BYTES]] for key, contents in values.items()],
+            "demands": self._make_demands(values, reach, assigned),
             "of_ranks": rank_keys,
             "modules": reach.modules,
             "reuses": self.reuses,
@@ -418,6 +443,8 @@ class StateSender:
             "argv": [*map(str, sys.argv)],
             "reuses": self.reuses,
         }
+        if unsent := self._describe_unsent(reach, assigned):
+            description["unsent"] = unsent
 
         # Calls that may be reused, and MPI ranks, do not get the script's seeds, so workers need to know about these.
         if self.reuses or self._has_mpi_calls:
@@ -440,17 +467,14 @@ class StateSender:
         for key, contents in reach.values.items():
             process_objects = contents.process_objects.values()  # the parts that cannot travel, such as open files
 
-            # A value that its module derives from the process, such as a pid, is sent only if the script assigns to it
-            # or to one of its parts.
-            is_assigned = _has_part_in(key, assigned)
-            if not is_assigned and key[1] in assignments_in(key[0]).of_process:
+            if _stays_in_worker(key, assigned):
                 continue
 
             is_seeded = key[0].partition(".")[0] in seeded_packages and any(map(is_generator, process_objects))
             is_cache = key[-1] in reach.written  # The calls write to the value too.
             is_replaced = key in assigned and is_own_module(key[0])
             version = b""  # A new version makes the worker take the value again, even if its digest is the same.
-            if is_assigned and not is_cache:
+            if _has_part_in(key, assigned) and not is_cache:
                 version = self._update_version(key, contents)
             location = self._pickle((key, version), contents)
             references = [*contents.references.values()]
@@ -594,9 +618,22 @@ def _read_steady_parts(keys: list[Key], reach: Reach, assigned: set[Key]) -> dic
         else:
             part_keys += sorted(part for part in steady_keys if part[:2] == key or part[1] not in reach.written)
             part_keys += sorted(part for part in assigned if part[:2] == key and CALLED not in part)
+    return _read_values(part_keys, reach)
 
-    homes = homes_in(reach.modules)
-    return {key: reach.values.get(key) or Contents(key, value_at(key), homes) for key in part_keys}
+
+def _read_values(keys: list[Key], reach: Reach) -> dict[Key, Contents]:
+    homes = homes_in(reach.modules) if keys else {}
+    return {key: reach.values.get(key) or Contents(key, value_at(key), homes) for key in keys}
+
+
+def _list_unwritten_keys(reach: Reach) -> list[Key]:
+    """Return the keys of the user's values that the reached code only reads."""
+    return [key for key in reach.values if is_own_module(key[0]) and key[-1] not in reach.written]
+
+
+def _stays_in_worker(key: Key, assigned: set[Key]) -> bool:
+    """Return whether a module derives a value from its process, and the script assigns neither it nor a part of it."""
+    return key[1] in assignments_in(key[0]).of_process and not _has_part_in(key, assigned)
 
 
 def _has_part_in(key: Key, keys: Iterable[Key]) -> bool:

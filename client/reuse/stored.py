@@ -19,10 +19,10 @@ from ...common.units import duration_text
 from ...common.warnings import warn
 from ...protocol import values, wire
 from ...protocol.bundles import NO_USER
-from ...protocol.headers import NEEDS, TASK, TIME_LIMIT
+from ...protocol.headers import NEEDS, SEEDS, TASK, TIME_LIMIT
 from ...protocol.job_needs import NOTHING
 from ...protocol.message_options import PROPERTIES
-from ...protocol.reuse import INPUTS, LOOKUPS_MAX, OTHER_CODE, Stored
+from ...protocol.reuse import INPUTS, LOOKUPS_MAX, OTHER_CODE, Stored, pack_seeds
 from ..connection.base_connection import BaseConnection
 from ..connection.steps import AllOf, Steps
 from ..jobs.other_code import accept_reused
@@ -73,6 +73,8 @@ class ReusableCall:
     outdated: int | None = None  # the offset of an earlier job whose inputs have changed
     outputs: Sequence[str] = ()  # the files that this earlier job has written
     dropped: str = ""  # why saved values cannot be used
+    new_seeds: str = ""  # the field of `Verdict`, if the earlier job belongs to another seed
+    has_seeded_id: bool = False  # whether these seeds have become a part of the id
 
     def drop_result(self, reason: str) -> None:
         """Make the call run although it has a stored result. `reason` becomes its state."""
@@ -187,6 +189,7 @@ class StoredResults:
             if verdict.changed or (verdict.unchecked and not is_continued):
                 call.drop_result(CHANGED + verdict.changed if verdict.changed else UNCHECKED + verdict.unchecked)
                 call.outputs = verdict.outputs
+                call.new_seeds = verdict.new_seeds
                 continue
 
             reused_records.add(record)
@@ -290,6 +293,23 @@ class StoredResults:
                     call.id = spare.id
                     call.offset = spare.offset
                     call.state = spare.state or UNFIT  # If the spare id has nothing stored, UNFIT stays the reason.
+            yield from self.find_by_seeds(chunk, reuse)
+
+    def find_by_seeds(self, calls: Sequence[ReusableCall], reuse: Reuse) -> Steps[list[ReusableCall]]:
+        """Look up and return the calls whose result belongs to another seed, with ids that include their own seeds.
+
+        Each seed thus keeps its result, which a script needs if it repeats a call with several seeds.
+        """
+        reseeded = [call for call in calls if call.new_seeds and not call.has_seeded_id]
+        reasons = [call.state for call in reseeded]
+        for call in reseeded:
+            call.id = job_id(call.id.encode(), call.new_seeds.encode())
+            call.has_seeded_id = True
+
+        yield from self.find(reseeded, reuse)
+        for call, reason in zip(reseeded, reasons, strict=True):
+            call.state = call.state or reason
+        return reseeded
 
     def _look_up(self, calls: Sequence[ReusableCall], age_ms: int) -> Steps[None]:
         """Ask the broker in one request what it has stored under the calls' ids, and check the recorded inputs."""
@@ -317,6 +337,21 @@ class StoredResults:
 
         if earlier_jobs := [(call, offset) for call, offset, _ in matches if offset is not None]:
             yield from self._check_saved_inputs(earlier_jobs, {*body["inputs"]})
+        if self.viewpoint.seeds:
+            yield from self._check_unfinished_seeds(calls)
+
+    def _check_unfinished_seeds(self, calls: Sequence[ReusableCall]) -> Steps[None]:
+        """Keep calls from joining a job that was submitted under other seeds, since it may draw random numbers."""
+        seeds = pack_seeds(self.viewpoint.seeds)
+        joining = [call for call in calls if call.state == Stored.UNFINISHED and not call.has_seeded_id]
+        requests = [Request("job_info", {"queue": self.queue, "offset": call.offset}) for call in joining]
+        if requests:
+            yield AllOf(requests)
+
+        for call, request in zip(joining, requests, strict=True):
+            if request.body.get("headers", {}).get(SEEDS) != seeds:
+                call.drop_result(f"{CHANGED}the seed")
+                call.new_seeds = seeds
 
     def _accept_results(self, calls: Sequence[ReusableCall]) -> None:
         """Accept the results that the calls reuse. Skip an MPI batch whose record may lack some ranks' inputs."""

@@ -15,9 +15,10 @@ from ...capture.fingerprint import ArgumentDigest, Fingerprint, Scope, read_load
 from ...capture.inputs.checks import Viewpoint
 from ...capture.inputs.unchecked import Declarations
 from ...capture.objects.digests import Doubt
+from ...capture.state.seeds import digest_seeds
 from ...protocol import values
-from ...protocol.headers import DIGITS, FROM, FROM_PARENTS, FROM_TEXT, LABELS, POSITIONAL, RECORDED, REUSE, TYPED
-from ...protocol.reuse import RecordOptions
+from ...protocol.headers import DIGITS, FROM, FROM_PARENTS, FROM_TEXT, LABELS, POSITIONAL, RECORDED, REUSE, SEEDS, TYPED
+from ...protocol.reuse import RecordOptions, pack_seeds
 from ...sources.ambient import read_ambient
 from ..connection.queue_ref import QueueRef
 from ..connection.steps import Steps
@@ -47,11 +48,15 @@ def reuse_header_of(fingerprint: Fingerprint) -> str:
     return fingerprint.digest[:8].hex()
 
 
-def record_key(prefix: bytes, reuse: Reuse, view: Viewpoint) -> str:
-    """Return the value of the header RECORDED, given the result of `StoredResults.prepare`."""
+def make_record_headers(prefix: bytes, reuse: Reuse, view: Viewpoint) -> dict[str, str]:
+    """Return the headers that tell a worker what to record, given the result of `StoredResults.prepare`."""
     # A private pool stands for this program, even on nodes with another time zone.
     ambient = read_ambient() if view.is_local else None
-    return RecordOptions(prefix[-6:].hex(), reuse.version is not None, *view.declarations, ambient).pack()
+    options = RecordOptions(prefix[-6:].hex(), reuse.version is not None, *view.declarations, ambient)
+    headers = {RECORDED: options.pack()}
+    if view.seeds:
+        headers[SEEDS] = pack_seeds(view.seeds)
+    return headers
 
 
 def identify(
@@ -97,10 +102,11 @@ def identify(
         remark=tally.remarks.add,
         is_mpi_batch=bool(spec.source.batch and spec.source.collective),
         declarations=Declarations(spec.reuse.files is not None, spec.reuse.has_age),
+        seeds=digest_seeds(),
     )
     stored.has_trailers = False
     reuse = spec.reuse._replace(version=spec.source._version)  # The version of an executor's stage does not apply.
-    headers = {REUSE: reuse_header_of(fingerprint), RECORDED: record_key(prefix, reuse, view)}
+    headers = {REUSE: reuse_header_of(fingerprint), **make_record_headers(prefix, reuse, view)}
     # If the arguments come from parent jobs (`spec.inputs`), the ids also depend on these parents.
     prefix += yield from identify_parents(spec.queue, spec.inputs)
     return spec.with_headers(headers), [id_of_call(prefix, digest) for digest in digests], ""

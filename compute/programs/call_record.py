@@ -10,7 +10,6 @@ from contextlib import suppress
 from operator import attrgetter
 from typing import Any, Final
 
-from ...capture.code.variables import MISSING
 from ...capture.inputs.record import (
     ALL_RANKS,
     DRAWN,
@@ -18,6 +17,7 @@ from ...capture.inputs.record import (
     JOB_SIZE_WARNING,
     READ,
     UNKNOWN,
+    UNSEEDED,
     VARIABLE,
     WARNED,
     Record,
@@ -26,12 +26,14 @@ from ...capture.inputs.record import (
 from ...capture.inputs.recorder import Recorder, Recording
 from ...capture.inputs.unchecked import Declarations, explain, find_undeclared
 from ...capture.inputs.user_calls import add_task_package
+from ...capture.state.draws import DrawWatch
 from ...common.errors import PenstockError
-from ...protocol.headers import RECORDED
+from ...protocol.headers import RECORDED, SEEDS
 from ...protocol.limits import SAVED_BYTES
 from ...protocol.log_lines import NOTE
+from ...protocol.reuse import unpack_seeds
 from ..tasks.current_job import Running
-from .program_state import process_doubts
+from .program_state import initializer_draws, process_doubts
 from .programs import programs
 
 _MAY_HAVE_SAVED: Final = attrgetter("may_have_saved")
@@ -65,22 +67,26 @@ class CallRecorder(Recorder):
 class RecordedCall:
     """The recording of a call. Call `begin` before the user's function, `finish` after it, and `close` in any case."""
 
-    __slots__ = ("_recorder", "_recording", "_running")
+    __slots__ = ("_draws", "_recorder", "_recording", "_running")
 
     def __init__(self, recorder: CallRecorder, running: Running, key: str) -> None:
         self._recorder = recorder
         self._running = running
         self._recording = self._recorder.open(key)
+        self._draws: DrawWatch | None = None
 
     def close(self) -> None:
         self._running.record_so_far = None
         self._recorder.close(self._recording)
 
-    def begin(self, function: Any, arguments: Sequence[Any], package: str, files: Sequence[str]) -> None:
+    def begin(
+        self, function: Any, arguments: Sequence[Any], package: str, files: Sequence[str], draws: DrawWatch
+    ) -> None:
         """Start to record a call of the user's function with these arguments.
 
-        `package` and `files` are the package and the declared files of a pool's task.
+        `package` and `files` are the package and the declared files of a pool's task. `draws` watches the call.
         """
+        self._draws = draws
         recorder = self._recorder
         running = self._running
         if package:
@@ -101,9 +107,15 @@ class RecordedCall:
             for earlier_record in filter(None, earlier_records):
                 recorder.resume(self._recording, earlier_record)
 
-    def record_draws(self, drawn: Sequence[tuple[str, int]]) -> None:
-        """Record the result of `Draws.find_unseeded`, so that a later program with a seed is warned too."""
-        self._mark([f"{DRAWN}{package} {when}" for package, when in drawn])
+    def _record_draws(self) -> None:
+        """Mark each global generator that the call has drawn from, with the state that it had in the program."""
+        drawn = [*initializer_draws, *(self._draws.list_drawn() if self._draws else ())]
+        if not drawn:
+            return
+        # The jobs of a batch may come from several programs.
+        for header in {str((job.headers or {}).get(SEEDS, "")) for job in self._running.metadata}:
+            seeds = unpack_seeds(header)
+            self._mark([f"{DRAWN}{package} {seeds.get(package) or UNSEEDED}" for package in drawn])
 
     def _record_doubts(self) -> None:
         """Add the doubts of this call and this process to the record. Reading the batch job's size is a doubt too."""
@@ -118,8 +130,7 @@ class RecordedCall:
 
     def _mark(self, names: Sequence[str]) -> None:
         """Add markers to the record, in the form of missing variables with these names."""
-        if marks := {(VARIABLE, name): (None, MISSING) for name in names}:
-            self._recording.earlier_inputs = {**(self._recording.earlier_inputs or {}), **marks}
+        self._recording.marks = (*dict.fromkeys([*self._recording.marks, *names]),)
 
     def share(self, exchange: Callable[[bytes], Iterable[bytes]], is_batch: bool) -> None:
         """Add the inputs of the other ranks. `exchange` takes this rank's record, and returns every rank's record."""
@@ -145,6 +156,7 @@ class RecordedCall:
                 self._recorder.resume(self._recording, other_record)
             return b""
 
+        self._record_draws()
         self._record_doubts()
         if self._recording.footprint is not None:
             self._recording.footprint.on_creation = self._renew_saved_record
@@ -152,6 +164,7 @@ class RecordedCall:
 
     def finish(self) -> bytes:
         """Return the packed record of a call that has returned."""
+        self._record_draws()
         self._record_doubts()
         # A signal may have cut the call short. An input of unknown state keeps the result from being reused.
         if self._running.is_distrusted:

@@ -5,6 +5,7 @@ result may be reused.
 """
 
 from collections.abc import Callable, Iterable, Sequence
+from functools import cache
 from typing import TYPE_CHECKING, Any, Protocol
 
 from ...protocol.headers import RECORDED
@@ -16,6 +17,7 @@ from .programs import programs
 from .recorded_calls import record_unobserved_call, start_recorded_call
 
 if TYPE_CHECKING:
+    from ...capture.state.draws import DrawWatch
     from .call_record import RecordedCall
 
 # Takes this rank's record, and returns the records of all ranks of the call.
@@ -46,8 +48,7 @@ class CallWatch:
     _generators: Watched | None = None  # The random number generators that the call may draw from.
     _checks_paths = False  # Whether the call's relative paths are being checked.
     _has_compared = False  # Whether this worker was compared with the program after the call.
-    # Returns the packages from which the call has drawn random numbers without a seed.
-    _list_unseeded_draws: Callable[[], list[tuple[str, int]]] = list
+    _draws: DrawWatch | None = None  # Watches the global generators, if the call is recorded or runs on MPI ranks.
 
     def __init__(self, running: Running, first: Running, is_of_program: bool, is_pickled: bool) -> None:
         """Start to watch the `running` call, which may still have to be loaded.
@@ -75,13 +76,14 @@ class CallWatch:
         if call.is_batch or RECORDED in running.headers:
             self._recorder = self._recorder or start_recorded_call(self._first)
             if self._recorder is not None:
-                self._recorder.begin(call.function, call.inputs, call.package, call.files)
+                self._draws = _load_draw_watch()()
+                self._recorder.begin(call.function, call.inputs, call.package, call.files, self._draws)
 
         if self._is_pickled:
-            self._list_unseeded_draws = programs.watch_draws(running, call.function)
             if comm is None:
                 self._generators = copied_generators.watch(call.function, programs.latest)
             else:
+                self._draws = self._draws or _load_draw_watch()()
                 warn_of_communicators(running, comm, call.function, call.inputs)
 
         if programs.output_guard is not None and (refusal := programs.output_guard.find_refusal()):
@@ -116,11 +118,11 @@ class CallWatch:
         """
         if self._generators and self._running.origin.pool_directory:
             copied_generators.warn(self._running, self._generators, programs.latest)
-        draws = self._list_unseeded_draws()
+        if self._is_pickled and self._draws is not None:
+            programs.warn_of_draws(self._running, call.function, self._draws)
         if self._recorder is None:
             return b"" if self._running.origin.pool_directory else record_unobserved_call(self._first)
 
-        self._recorder.record_draws(draws)
         if share is not None:
             self._recorder.share(share, call.is_batch)
         record = self._recorder.finish()
@@ -139,10 +141,19 @@ class CallWatch:
             differences.relative_paths.end()
         if self._recorder is not None:
             self._recorder.close()
+        if self._draws is not None:
+            self._draws.close()
         if self._is_of_program:
             if not self._has_compared:  # The call has failed before its start, and a warning may explain that.
                 programs.compare_state()
             differences.compare_libraries()
+
+
+@cache
+def _load_draw_watch() -> type[DrawWatch]:
+    from ...capture.state.draws import DrawWatch  # Imported late to keep startup fast.
+
+    return DrawWatch
 
 
 def _add_fault(error: BaseException | None, fault: Exception | None) -> BaseException | None:

@@ -7,32 +7,38 @@ The state consists of values such as the globals of modules, `sys.argv` and `os.
 import logging
 import os
 import socket
-import time
-from collections.abc import Callable
-from contextlib import AbstractContextManager, nullcontext
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import ExitStack, closing, contextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from ...capture.objects.unpickling import Fetch, Namespace
 from ...capture.state.comparing import Comparison
+from ...capture.state.draws import DrawWatch, may_hide_seed, seeded_by_worker, start_watching
 from ...capture.state.receiving import Receiver, is_on_ranks, read_description
-from ...capture.state.seeds import NEVER, Draws, repetition_warning, seed_warning
+from ...capture.state.seeds import NEVER, ON_IMPORT, repetition_warning, seed_warning
 from ...common.errors import InvalidArgument, PermissionDenied
 from ...protocol.headers import BUNDLE
 from ...protocol.log_lines import NOTE
 from ..tasks.current_job import Running
+from .recorded_calls import is_recording
 
 log = logging.getLogger("penstock")
 
 DESCRIPTIONS_MAX: Final = 100
 SHOWN_MAX: Final = 10
-WATCH_S: Final = 0.02  # Of the calls of one function within this time, only the first has its random numbers watched.
 VALUES_REMEDY: Final = (
     "pass them as arguments, or write Executor(state=True) if the pool has --allow '*' and its users may see them; "
     "if a value comes from os.environ, read the variable inside the function"
 )
+UNSENT_REMEDY: Final = (
+    "each worker keeps its own version of a global that is built from a value such as os.getpid(), so move the "
+    "settings into a global of their own, or pass them as arguments"
+)
 
 process_doubts: Final[dict[str, None]] = {}  # These warnings are stored with all results that this process computes.
+initializer_draws: Final[list[str]] = []  # the packages from whose global generators the initializer has drawn
 
 
 class Verdict(NamedTuple):
@@ -54,9 +60,9 @@ class ProgramStates:
         self._receiver: Receiver | None = None  # installs the program's values, once any have been sent
         self._fetch: Fetch = str  # reads a stored value by name; `str` is a placeholder until `take` sets it
         self._warned: set[tuple[str, str]] = set()  # the (bundle header, text) of each warning that was logged
-        self._draws: Draws | None = None  # observes the global random number generators, if that is needed
+        self._unsent = Comparison({}, may_see_libraries=False)  # compares the values that the receiver leaves alone
+        self._differing_parts: set[str] = set()  # the names of their steady parts that have ever differed
         self._seeded: dict[str, int] = {}  # when the program has seeded each global generator
-        self._watched_s: dict[str, float] = {}  # by the name of a function
 
     def take(
         self, running: Running, header: str, space: Namespace, fetch: Fetch, keep_state: Callable[[], None]
@@ -85,59 +91,68 @@ class ProgramStates:
 
     def _install_values(self, running: Running, receiver: Receiver, description: dict[str, Any]) -> None:
         """Let the receiver take a description. Log its warnings, and store them with all later results."""
-        # Start to watch for unseeded random numbers, which matter if results are reused or the call has MPI ranks.
+        # Seeds matter if results are reused or the call has MPI ranks. Taking the values may import modules that seed.
         if "seeded" in description and (description["reuses"] or is_on_ranks()):
-            self._draws = self._draws or Draws()
             self._seeded = description["seeded"]
-            self._watched_s = {}
-            self._draws.begin()
+            start_watching()
 
-        receiver.take(description)
-        if self._draws is not None:  # Taking the values may have imported modules that seed generators.
-            self._draws.record_import_seeds()
-
+        receiver.take(description, partial(self._compare_unsent, description.get("unsent", {})))
         while receiver.warnings:
             warning = receiver.warnings.pop(0)
             self._warn_once(running, warning)
             process_doubts[warning] = None
 
-    def watch_draws(self, running: Running, name: str, has_initializer: bool) -> Callable[[], list[tuple[str, int]]]:
-        """Start to watch which global random number generators a call of the function `name` uses without a seed.
+    def _compare_unsent(self, description: dict[str, Any]) -> None:
+        """Compare the steady parts of the values that this process keeps, before it takes the program's values."""
+        comparison = Comparison(description, may_see_libraries=False)
+        comparison.advance()
 
-        Return a function to call after the call. It may warn, and returns (package, when) for each such generator.
-        `when` tells when this worker has seeded it: NEVER, ON_IMPORT or LATER. The list is empty if the call is not
-        watched, which is the case for most calls in quick succession (see WATCH_S).
+        # Taking the program's value of a part does not correct what was derived from it, so a difference lasts.
+        self._differing_parts.update(comparison.differing)
+        needed = description.get("needed", ())
+        comparison.differing = [name for name in needed if name in self._differing_parts]
+        comparison.doubtful = [name for name in needed if name in comparison.doubtful]
+        self._unsent = comparison
+
+    def has_unsent_differences(self) -> bool:
+        """Return whether a value that belongs to this process has other steady parts than in the program."""
+        return bool(self._unsent.differing or self._unsent.doubtful)
+
+    def warn_of_draws(self, running: Running, name: str, drawn: Iterable[str], has_initializer: bool) -> None:
+        """Warn if a call of the function `name` has missed the program's seed, or if MPI calls may repeat its numbers.
+
+        `drawn` has the packages whose global generators the call has used without seeding them. The warnings are stored
+        with its result.
         """
         # A call that continues from a checkpoint may restore the state of a generator instead of seeding it.
-        may_restore = any(job.may_have_saved for job in running.metadata)
-        draws = self._draws
-        now_s = time.monotonic()
-        if may_restore or draws is None or now_s < self._watched_s.get(name, 0) + WATCH_S:
-            return list  # Calling `list` returns an empty list.
-        self._watched_s[name] = now_s
-        draws.begin()
+        if any(job.may_have_saved for job in running.metadata):
+            return
 
-        def finish() -> list[tuple[str, int]]:
-            """Return (package, when) for each generator that the call has used without a seed, and warn of risks."""
-            # If the executor has an initializer, report only the generators that were never seeded.
-            unseeded = [
-                (package, when) for package, when in draws.find_unseeded() if when == NEVER or not has_initializer
-            ]
-            for package, when in unseeded:
-                # NEVER < ON_IMPORT < LATER, so this means that the program has set a seed that the worker lacks.
-                if self._seeded.get(package, NEVER) > when:
-                    self._warn_once(running, seed_warning(name, package))
-                elif when != NEVER and is_on_ranks():  # Each new group of MPI ranks starts from the same seed.
-                    text = repetition_warning(f"the global generator of {package}")
-                    self._warn_once(running, text)
-                    running.doubts += (text,)
-            return unseeded
+        for package in drawn:
+            has_seed = package in seeded_by_worker
+            if (has_seed and has_initializer) or may_hide_seed(package):
+                continue
 
-        return finish
+            # NEVER < ON_IMPORT < LATER, so this means that the program has set a seed that the worker lacks.
+            if self._seeded.get(package, NEVER) > (ON_IMPORT if has_seed else NEVER):
+                text = seed_warning(name, package)
+            elif has_seed and is_on_ranks():  # Each new group of MPI ranks starts from the same seed.
+                text = repetition_warning(f"the global generator of {package}")
+            else:
+                continue
+            self._warn_once(running, text)
+            running.doubts += (text,)
 
-    def initializing(self) -> AbstractContextManager[None]:
-        """Return the context in which the executor's initializer runs."""
-        return nullcontext() if self._receiver is None else self._receiver.initializing()
+    @contextmanager
+    def initializing(self) -> Iterator[None]:
+        """Observe the executor's initializer, which runs in this block."""
+        with ExitStack() as stack:
+            if self._receiver is not None:
+                stack.enter_context(self._receiver.initializing())
+            draws = stack.enter_context(closing(DrawWatch(is_call=False))) if is_recording() else None
+            yield
+            if draws is not None:
+                initializer_draws.extend(draws.list_drawn())
 
     def check(self, running: Running, header: str, fetch: Fetch, may_see_libraries: bool) -> Verdict:
         """Compare this process's values with the program's.
@@ -149,16 +164,19 @@ class ProgramStates:
             for name, reason in [*self._receiver.failures.items()]:
                 self._warn_once(running, f"the workers cannot get {name} ({reason}), so calls do not see what this "
                            "program has done to it: set it in an initializer")  # fmt: skip
-            agrees = not self._receiver.failures
+            comparison = self._unsent
+            remedy = UNSENT_REMEDY
         else:
             comparison = self.start_comparison(running, header, fetch, may_see_libraries)
             comparison.advance()
-            if comparison.differing:
-                return Verdict(agrees=False, error=InvalidArgument(_describe(comparison.differing), VALUES_REMEDY))
-            if comparison.doubtful:
-                self._warn_once(running, f"{_describe(comparison.doubtful)}: {VALUES_REMEDY}")
-            agrees = not comparison.doubtful
+            remedy = VALUES_REMEDY
 
+        if comparison.differing:
+            return Verdict(agrees=False, error=InvalidArgument(_describe(comparison.differing), remedy))
+        if comparison.doubtful:
+            self._warn_once(running, f"{_describe(comparison.doubtful)}: {remedy}")
+
+        agrees = not comparison.doubtful and not (self._receiver and self._receiver.failures)
         if not agrees and self._descriptions[header].get("reuses"):
             self._warn_once(running, "results are not kept for reuse while the workers have other values")
             running.first_job()._saved.forbid_reuse()

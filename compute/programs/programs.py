@@ -27,6 +27,7 @@ from .lost_files import LostFiles
 if TYPE_CHECKING:
     from ...capture.code.bundle import Bundle
     from ...capture.objects.unpickling import Fetch, Namespace
+    from ...capture.state.draws import DrawWatch
     from ...capture.state.output_files import OutputGuard
     from .program_state import ProgramStates
     from .unchecked import UncheckedUse
@@ -143,7 +144,7 @@ class Programs:
         Return whether they agree, and the error if a difference fails the call. Other differences cause a warning.
         """
         running = running_call()
-        has_taken_all = self.failures == {}
+        has_taken_all = self.failures == {} and not self._states.has_unsent_differences()
         if has_taken_all or running is None or not running.origin.pool_directory:
             return True, None
         header = running.headers.get(STATE)
@@ -151,13 +152,12 @@ class Programs:
             return True, None
         return self._states.check(running, header, partial(self._fetch, running), self.entered is not None)
 
-    def watch_draws(self, running: Running | None, function: Any) -> Callable[[], list[tuple[str, int]]]:
-        """Call `ProgramStates.watch_draws` if this worker gets the values of its program."""
-        if running is None or self.failures is None:
-            return list  # Calling `list` reports no draws.
-        function = function.func if type(function) is partial else function
-        name = str(getattr(function, "__qualname__", type(function).__qualname__))
-        return self._states.watch_draws(running, name, self.initializer is not None)
+    def warn_of_draws(self, running: Running, function: Any, draws: DrawWatch) -> None:
+        """Call `ProgramStates.warn_of_draws` if a call has drawn, and this worker gets the values of its program."""
+        if self.failures is not None and (drawn := draws.list_drawn()):
+            function = function.func if type(function) is partial else function
+            name = str(getattr(function, "__qualname__", type(function).__qualname__))
+            self._states.warn_of_draws(running, name, drawn, self.initializer is not None)
 
     def load(self, function: Sequence[Any], arguments: Sequence[Any], namespace: str) -> tuple[Any, Any, Any]:
         """Unpickle an executor call, and return (function, args, kwargs). Raises InitializerFailed.

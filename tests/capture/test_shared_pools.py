@@ -140,3 +140,46 @@ def test_a_pool_of_the_last_release_reseeds_global_generators_that_have_no_seed(
             print([there == here for there, here in zip(executor.submit(draw).result(), draw())])
     """)
     assert done.stdout == "[False, False, False, True]\n"
+
+
+PER_PROCESS = """
+    import os, tempfile
+    from pathlib import Path
+    from types import SimpleNamespace
+
+    RATE = float(os.environ.get("RATE", 1))
+    SETTINGS = SimpleNamespace(pid=os.getpid(), rate=RATE)
+    LABEL = f"{RATE}-{os.getpid()}"
+    HERE, PREFIX = Path(__file__).parent, "run"
+    LOG = HERE / f"{PREFIX}-{os.getpid()}.log"
+
+    def rate(): return RATE
+    def setting(): return SETTINGS.rate
+    def label(): return LABEL.partition("-")[0]
+    def has_own_log(): return bool(PREFIX) and LOG.name == f"run-{os.getpid()}.log"
+"""
+
+
+@pytest.mark.parametrize("is_shared", [True, pytest.param(False, marks=pytest.mark.long)], ids=["shared", "local"])
+def test_a_worker_that_takes_the_state_refuses_another_setting_beside_its_pid(desk, is_shared):
+    desk.write("config.py", PER_PROCESS)
+    executor = "penstock.Executor.local(max_workers=1)"
+    if is_shared:
+        desk.pool("--allow", "*")
+        executor = "penstock.Executor(queue=QUEUE, pickled=True, state=True)"
+    script = f"""
+        import os, config, penstock
+
+        config.PREFIX = "later"
+        os.environ.pop("RATE", None)
+        with {executor} as executor:
+            for function in config.has_own_log, config.rate, config.label, config.setting:
+                future = executor.submit(function)
+                error = future.exception()
+                print(error.message.partition(" for ")[2].partition(" (")[0] if error else future.result())
+    """
+    done = desk.python(script)
+    assert (done.stdout.splitlines(), done.stderr) == (["True", "1.0", "1.0", "1.0"], "")
+
+    *results, refusal = desk.python(script, RATE="3").stdout.splitlines()
+    assert (results, "config.SETTINGS.rate" in refusal) == (["True", "3.0", "config.RATE"], True)
