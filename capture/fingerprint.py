@@ -97,7 +97,12 @@ def read_loaded_sources(names: Collection[str]) -> Sources:
 
 
 def digest_of_parts(parts: Parts) -> bytes:
-    return combine_digests("parts", [combine_digests(name, [digest]) for name, digest in sorted(parts.items())])
+    return _digest_of_items(frozenset(parts.items()))
+
+
+@lru_cache(maxsize=16)  # Each `submit` of a loop has the same parts. There may be thousands, so few are kept.
+def _digest_of_items(items: frozenset[tuple[str, bytes]]) -> bytes:
+    return combine_digests("parts", [combine_digests(name, [digest]) for name, digest in sorted(items)])
 
 
 @contextmanager
@@ -697,6 +702,7 @@ def _find_passed_globals(code: CodeType) -> frozenset[str]:
     return frozenset(instruction.argval for instruction in loads if not (instruction.arg or 0) & 1)
 
 
+@lru_cache(maxsize=10_000)
 def _digest_of_bytecode(code: CodeType) -> bytes:
     """Return a digest of a function's instructions, without its file name and line numbers."""
     signature = code.co_argcount, code.co_posonlyargcount, code.co_kwonlyargcount, code.co_flags

@@ -8,9 +8,11 @@ The "setup" is the shell commands that prepare the nodes of a cluster.
 
 import os
 import socket
+import sys
 from collections.abc import Callable, Collection, Mapping, Sequence
 from concurrent.futures import Future
-from functools import cache, cached_property
+from contextlib import suppress
+from functools import cache, cached_property, lru_cache
 from types import MappingProxyType
 from typing import Any, Final, NamedTuple
 
@@ -79,6 +81,24 @@ def setup_warning(name: str, had_setup: bool) -> str:
         f"results of {name} are reused from a run {preposition} `setup`: "
         "if that changes the libraries or programs that they use, pass reuse=False once"
     )
+
+
+def find_present_distributions() -> dict[str, str]:
+    """Do what `find_distributions` does, but list the directories of `sys.path` again only if one has changed."""
+    stamps = []
+    for directory in sys.path:
+        with suppress(OSError, TypeError):
+            status = os.stat(directory or ".")
+            if inputs.time_to_settle_s(status):  # The directory could change again without a new stamp.
+                return find_distributions()
+            stamps.append((directory, inputs.stamp_in(status)))
+    return _find_distributions_once(tuple(stamps))
+
+
+@lru_cache(maxsize=1)
+def _find_distributions_once(stamps: object) -> dict[str, str]:
+    """Call `find_distributions`. The argument only makes the cache expire."""
+    return find_distributions()
 
 
 class InputCheck:
@@ -316,7 +336,7 @@ class InputCheck:
 
     @cached_property
     def _distributions(self) -> dict[str, str]:
-        return find_distributions()
+        return find_present_distributions()
 
     def _label(self, kind: int, name: str) -> str:
         """Return the name of an input as users see it."""

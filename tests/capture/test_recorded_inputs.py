@@ -1,11 +1,14 @@
 """Recorded inputs beyond plain files: compiled code, shared outputs, unknown reads, and reuse on a shared broker."""
 
+import os
 import shutil
 import subprocess
 import sys
 import sysconfig
 
 import pytest
+
+from penstock.capture.inputs.checks import find_present_distributions
 
 pytestmark = pytest.mark.slow
 needs_compiler = pytest.mark.skipif(not shutil.which("cc"), reason="there is no C compiler")
@@ -669,3 +672,15 @@ def test_the_counts_name_an_output_that_the_initializer_opens(desk):
             executor.submit(lambda: table.write("row")).result()
     """
     assert ["do not append to table.csv again" in desk.python(script).stderr for _ in range(2)] == [False, True]
+
+
+def test_a_library_that_is_upgraded_between_two_lookups_is_noticed(tmp_path, monkeypatch):
+    old = tmp_path / "physics-1.dist-info"
+    old.mkdir()
+    os.utime(tmp_path, (0, 0))  # Only a directory that has settled is cached.
+    monkeypatch.setattr(sys, "path", [str(tmp_path)])
+    assert find_present_distributions()["physics"] == str(old)
+
+    new = old.rename(tmp_path / "physics-2.dist-info")
+    os.utime(tmp_path, (1, 1))
+    assert find_present_distributions()["physics"] == str(new)
