@@ -97,3 +97,37 @@ def test_a_tiny_job_takes_a_bounded_number_of_calls_in_each_process(desk, tmp_pa
     counts = json.loads(desk.python(CALLS, PYTHONPATH=COUNTING, COUNTS=str(tmp_path)).stdout)
     bounds = {"client": 315, "broker": 820, "supervisor": 790, "worker": 150}
     assert all(bound // 2 < counts[name] <= bound for name, bound in bounds.items()), counts
+
+
+STUDY = """
+    import json, sys
+    import numpy, penstock
+    from penstock.client.session.request import Request
+
+    SETTINGS = {"scale": 2}
+
+    def simulate(seed):
+        return int(numpy.prod([seed, SETTINGS["scale"]]))
+
+    def count(frame, event, argument):
+        if event == "call":
+            codes.append(frame.f_code)
+
+    costs = []
+    with penstock.Executor.local("study", max_workers=1) as executor:
+        for seed in range(50):
+            codes = []
+            sys.setprofile(count)
+            future = executor.submit(simulate, seed)
+            sys.setprofile(None)
+            assert future.result() == 2 * seed
+            costs.append((len(codes), codes.count(Request.__init__.__code__)))
+    print(json.dumps(min(costs)))  # Timers add scans of the modules and of the state to some of the calls.
+"""
+
+
+def test_submit_in_a_study_takes_a_bounded_number_of_calls_and_requests(desk):
+    for kind, bound in {"new": 950, "reused": 690}.items():
+        calls, requests = json.loads(desk.python(STUDY).stdout)
+        assert bound // 2 < calls <= bound, kind
+        assert requests == 2, kind  # The lookup, and then the job or the result.

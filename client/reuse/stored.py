@@ -25,6 +25,7 @@ from ...protocol.message_options import PROPERTIES
 from ...protocol.reuse import INPUTS, LOOKUPS_MAX, OTHER_CODE, Stored, pack_seeds
 from ..connection.base_connection import BaseConnection
 from ..connection.steps import AllOf, Steps
+from ..jobs.completions import fetch_current_cursor
 from ..jobs.other_code import accept_reused
 from ..jobs.reuse_options import ANY_AGE_MS
 from ..jobs.spec import JobSpec, Reuse
@@ -67,6 +68,7 @@ class ReusableCall:
     index: int = 0
     state: str = FORCED  # what was stored for the call
     offset: Any = None  # the offset of the call's job, once it has one
+    cursor: int = 0  # a log position before the outcome of that job. Only `add` and `find_again` set it.
     has_saved: bool = False  # true if an earlier job has left saved values, with which a study can continue
     has_all_ranks: bool = False  # whether the earlier job's record has the inputs of all ranks of an MPI batch
     first: ReusableCall | None = None  # an equal call in the same request, whose job this call joins
@@ -238,7 +240,8 @@ class StoredResults:
                 call.has_saved = not call.dropped
             elif call.state == Stored.DONE and not self.has_trailers:
                 finished_calls.append(call)
-        self.check_inputs(finished_calls, [records.get(call.offset, b"") for call in finished_calls])
+        if finished_calls:
+            self.check_inputs(finished_calls, [records.get(call.offset, b"") for call in finished_calls])
 
     def _check_checkpoint(self, check: InputCheck, offset: int, record: bytes) -> str:
         """Return why a call must not continue from the values that the job at `offset` has saved, or "" if it may."""
@@ -311,6 +314,13 @@ class StoredResults:
             call.state = call.state or reason
         return reseeded
 
+    def find_again(self, calls: Sequence[ReusableCall], reuse: Reuse) -> Steps[None]:
+        """Do what `find` does, and also set the calls' cursors, so that they can wait for the jobs of other calls."""
+        cursor = yield from fetch_current_cursor()  # Jobs that are unfinished at the lookup will finish after it.
+        for call in calls:
+            call.cursor = cursor
+        yield from self.find(calls, reuse)
+
     def _look_up(self, calls: Sequence[ReusableCall], age_ms: int) -> Steps[None]:
         """Ask the broker in one request what it has stored under the calls' ids, and check the recorded inputs."""
         args = {"queue": self.queue, "ids": [call.id for call in calls], "reuse_ms": age_ms}
@@ -371,17 +381,15 @@ class StoredResults:
         """
         try:
             args = {**batch.args, "ids": [call.id for call in calls], JOIN: True}
-            first_offset = yield from _send(producer, batch._replace(args=args))
-            for offset, call in enumerate(calls, first_offset):
-                call.offset = offset
+            yield from _send(producer, batch._replace(args=args), calls)
             return
         except AlreadyExists:
-            yield from self.find(calls, reuse)
+            yield from self.find_again(calls, reuse)
 
         # An id was taken. Submit the calls that still have no job: a single call without its id, or else in two halves.
         missing_indexes = [index for index, call in enumerate(calls) if call.offset is None]
         if len(calls) == 1 and missing_indexes:
-            calls[0].offset = yield from _send(producer, batch)
+            yield from _send(producer, batch, calls)
             return
         halves = missing_indexes[: len(missing_indexes) // 2], missing_indexes[len(missing_indexes) // 2 :]
         for half in filter(None, halves):
@@ -433,7 +441,10 @@ def part_of(batch: Batch, indexes: Sequence[int]) -> Batch:
     return Batch([batch.bodies[index] for index in indexes], headers, args_of(batch.args, indexes))
 
 
-def _send(producer: BaseProducer[Any], batch: Batch) -> Steps[int]:
+def _send(producer: BaseProducer[Any], batch: Batch, calls: Sequence[ReusableCall]) -> Steps[None]:
+    """Submit a batch, which has a job for each of the calls, and set the calls' offsets and cursors."""
     receipt = yield from producer._send_packed(*batch)
-    first: int = yield from receipt._wait()
-    return first
+    first_offset = yield from receipt._wait()
+    for offset, call in enumerate(calls, first_offset):
+        call.offset = offset
+        call.cursor = receipt.log_index - 1  # A job can finish in the log entry that creates it.

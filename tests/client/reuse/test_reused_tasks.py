@@ -9,6 +9,7 @@ from reused_tasks import price, versioned
 import penstock
 from penstock import task
 from penstock.client.connection.operations import forget_jobs
+from penstock.client.reuse.stored import StoredResults
 from penstock.executor.futures.reader import FutureReader
 from penstock.executor.reuse import calls as reuse_calls
 
@@ -119,21 +120,29 @@ def test_a_result_that_is_deleted_just_after_the_lookup_is_computed_again(broker
 
 
 @pytest.mark.slow
-def test_a_joined_job_may_finish_between_the_lookup_and_its_future(broker, client, monkeypatch):
+@pytest.mark.parametrize(
+    ("sigma", "owner", "step"),
+    [
+        pytest.param(1, FutureReader, "adopt", id="joined"),
+        pytest.param(1, StoredResults, "find_again", id="joined, before its cursor"),
+        pytest.param(4, FutureReader, "adopt", id="new"),
+    ],
+)
+def test_a_job_may_finish_between_the_lookup_and_its_future(broker, client, monkeypatch, sigma, owner, step):
     price.submit(client, 1)
-    adopt = FutureReader.adopt
+    take_step = getattr(owner, step)
 
-    def finish_and_adopt(*args, **kwargs):
+    def finish_and_take_step(*args, **kwargs):
         broker.run_tasks("reused", [price])
-        later.result(60)  # The reader has now passed the outcome of the joined job.
-        return adopt(*args, **kwargs)
+        later.result(60)  # The reader has now passed the outcome of the job.
+        return take_step(*args, **kwargs)
 
     with penstock.Executor(client) as executor:
         executor.submit(price.options(delay="1d"), 3)  # This keeps the reader and its stream alive.
         try:
             later = executor.submit(price, 2)
-            monkeypatch.setattr(FutureReader, "adopt", finish_and_adopt)
-            assert executor.submit(price, 1).result(20) == [1, 1]
+            monkeypatch.setattr(owner, step, finish_and_take_step)
+            assert executor.submit(price, sigma).result(20) == [sigma, sigma]
         finally:
             executor.shutdown(cancel_futures=True)
 
