@@ -10,14 +10,14 @@ import ctypes
 import random
 import sys
 from collections.abc import Callable
-from functools import cache, partial
+from functools import cache, lru_cache, partial
 from typing import Any, Final
 
 from .imports import when_imported
 
 _HEADER_BYTES: Final = object.__basicsize__  # The header of an object has its reference count.
 
-_state_readers: Final[dict[str, Callable[[], bytes]]] = {}  # by the package of each generator that has been imported
+_state_readers: Final[dict[str, Callable[[], object]]] = {}  # by the package of each generator that has been imported
 _watches: Final[list[DrawWatch]] = []  # those of the running calls
 _torch_seeds: Final[list[int]] = []  # the seed that PyTorch's generator had last, once there is one
 # The packages whose generators were seeded outside the calls, as on import, and those that calls have seeded.
@@ -35,7 +35,7 @@ class DrawWatch:
         start_watching()
         _poll_torch_seed()
         # The first state of each generator that the call has not seeded, by its package.
-        self._states = {package: read_state() for package, read_state in [*_state_readers.items()]}
+        self._states = {package: read_state() for package, read_state in _state_readers.copy().items()}
         self._drawn: tuple[str, ...] = ()  # the generators that were used before a seed
         _watches.append(self)
 
@@ -72,7 +72,7 @@ def start_watching() -> None:
     when_imported("torch", _watch_torch)
 
 
-def _add_generator(package: str, read_state: Callable[[], bytes]) -> None:
+def _add_generator(package: str, read_state: Callable[[], object]) -> None:
     _state_readers[package] = read_state
     for watch in [*_watches]:
         watch._states[package] = read_state()
@@ -86,9 +86,11 @@ def _on_seed(package: str, has_old_state: bool = True) -> None:
         watches[0]._stop_watching(package, has_old_state)
 
 
-def _read_fields(instance: object) -> bytes:
-    """Return the memory in which an instance of a compiled class has its fields."""
-    return ctypes.string_at(id(instance) + _HEADER_BYTES, type(instance).__basicsize__ - _HEADER_BYTES)
+def _view_fields(instance: object) -> ctypes.Array[ctypes.c_char]:
+    """Return a view of the memory in which an instance of a compiled class has its fields. It keeps that alive."""
+    view = (ctypes.c_char * (type(instance).__basicsize__ - _HEADER_BYTES)).from_address(id(instance) + _HEADER_BYTES)
+    vars(view)["owner"] = instance
+    return view
 
 
 def _watch_python() -> None:
@@ -101,8 +103,10 @@ def _watch_python() -> None:
     generator = vars(random)["_inst"]
     members = {"__module__": "random", "__reduce__": lambda self: (random.Random, (), self.getstate())}
     generator.__class__ = type("Random", (random.Random, SeedTracker), members)
+
+    fields = _view_fields(generator)
     # `gauss` computes two numbers at a time, and keeps the second.
-    _add_generator("random", lambda: _read_fields(generator) + bytes([generator.gauss_next is None]))
+    _add_generator("random", lambda: (fields.raw, generator.gauss_next))
 
 
 def _watch_numpy() -> None:
@@ -127,8 +131,10 @@ def _watch_numpy() -> None:
         state = generator.get_state()
         generator.__init__(type("MT19937", (module.MT19937,), members)(original._seed_seq))
         generator.set_state(state)
-    # The generator itself keeps the second of two normal numbers.
-    _add_generator("numpy", lambda: _read_fields(generator) + _read_fields(generator._bit_generator))
+
+    fields = _view_fields(generator)  # These have the second of two normal numbers.
+    view_bit_generator = lru_cache(maxsize=1)(_view_fields)  # The user may replace the bit generator.
+    _add_generator("numpy", lambda: (fields.raw, view_bit_generator(generator._bit_generator).raw))
 
 
 def _watch_torch() -> None:

@@ -7,6 +7,7 @@ Inputs are the files, environment variables and other things that the call has u
 import os
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
+from functools import lru_cache
 from operator import attrgetter
 from typing import Any, Final
 
@@ -107,15 +108,12 @@ class RecordedCall:
             for earlier_record in filter(None, earlier_records):
                 recorder.resume(self._recording, earlier_record)
 
-    def _record_draws(self) -> None:
-        """Mark each global generator that the call has drawn from, with the state that it had in the program."""
-        drawn = [*initializer_draws, *(self._draws.list_drawn() if self._draws else ())]
-        if not drawn:
-            return
-        # The jobs of a batch may come from several programs.
-        for header in {str((job.headers or {}).get(SEEDS, "")) for job in self._running.metadata}:
-            seeds = unpack_seeds(header)
-            self._mark([f"{DRAWN}{package} {seeds.get(package) or UNSEEDED}" for package in drawn])
+    def record_draws(self, drawn: Sequence[str]) -> None:
+        """Record the packages from whose global generators the call or the initializer has drawn."""
+        if drawn or initializer_draws:
+            # The jobs of a batch may come from several programs.
+            for header in {str((job.headers or {}).get(SEEDS, "")) for job in self._running.metadata}:
+                self._mark(_list_draw_marks(header, *initializer_draws, *drawn))
 
     def _record_doubts(self) -> None:
         """Add the doubts of this call and this process to the record. Reading the batch job's size is a doubt too."""
@@ -156,7 +154,8 @@ class RecordedCall:
                 self._recorder.resume(self._recording, other_record)
             return b""
 
-        self._record_draws()
+        if self._draws is not None:
+            self.record_draws(self._draws.list_drawn())
         self._record_doubts()
         if self._recording.footprint is not None:
             self._recording.footprint.on_creation = self._renew_saved_record
@@ -164,7 +163,6 @@ class RecordedCall:
 
     def finish(self) -> bytes:
         """Return the packed record of a call that has returned."""
-        self._record_draws()
         self._record_doubts()
         # A signal may have cut the call short. An input of unknown state keeps the result from being reused.
         if self._running.is_distrusted:
@@ -182,6 +180,13 @@ class RecordedCall:
             for job in self._running.jobs():
                 if job._saved._saved_inputs:
                     job._saved.save_inputs(self._record_so_far())
+
+
+@lru_cache(maxsize=100)
+def _list_draw_marks(header: str, *packages: str) -> tuple[str, ...]:
+    """Return the marks for draws from the generators of these packages, given the header SEEDS."""
+    seeds = unpack_seeds(header)
+    return tuple(f"{DRAWN}{package} {seeds.get(package) or UNSEEDED}" for package in packages)
 
 
 def store_record(running: Running, record: bytes) -> None:

@@ -118,11 +118,13 @@ class CallWatch:
         """
         if self._generators and self._running.origin.pool_directory:
             copied_generators.warn(self._running, self._generators, programs.latest)
-        if self._is_pickled and self._draws is not None:
-            programs.warn_of_draws(self._running, call.function, self._draws)
+        drawn = self._draws.list_drawn() if self._draws is not None else []
+        if drawn and self._is_pickled:
+            programs.warn_of_draws(self._running, call.function, drawn)
         if self._recorder is None:
             return b"" if self._running.origin.pool_directory else record_unobserved_call(self._first)
 
+        self._recorder.record_draws(drawn)
         if share is not None:
             self._recorder.share(share, call.is_batch)
         record = self._recorder.finish()

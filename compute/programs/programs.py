@@ -27,7 +27,6 @@ from .lost_files import LostFiles
 if TYPE_CHECKING:
     from ...capture.code.bundle import Bundle
     from ...capture.objects.unpickling import Fetch, Namespace
-    from ...capture.state.draws import DrawWatch
     from ...capture.state.output_files import OutputGuard
     from .program_state import ProgramStates
     from .unchecked import UncheckedUse
@@ -152,9 +151,9 @@ class Programs:
             return True, None
         return self._states.check(running, header, partial(self._fetch, running), self.entered is not None)
 
-    def warn_of_draws(self, running: Running, function: Any, draws: DrawWatch) -> None:
-        """Call `ProgramStates.warn_of_draws` if a call has drawn, and this worker gets the values of its program."""
-        if self.failures is not None and (drawn := draws.list_drawn()):
+    def warn_of_draws(self, running: Running, function: Any, drawn: Sequence[str]) -> None:
+        """Call `ProgramStates.warn_of_draws` if this worker gets the values of its program."""
+        if self.failures is not None:
             function = function.func if type(function) is partial else function
             name = str(getattr(function, "__qualname__", type(function).__qualname__))
             self._states.warn_of_draws(running, name, drawn, self.initializer is not None)
