@@ -8,7 +8,6 @@ A run finishes if it ends without an uncaught exception, and none of its executo
 """
 
 import atexit
-import builtins
 import json
 import os
 import sys
@@ -24,6 +23,7 @@ from ..client.connection.forks import after_fork_in_child
 from ..common.warnings import warn_once
 
 UNFINISHED: Final = "unfinished"  # the study's directory for these files. Studies of earlier releases lack it.
+_IMPORTING_PID: Final = os.getpid()
 
 
 class Position(NamedTuple):
@@ -96,6 +96,8 @@ def join_run(study: Path, read_jobs: Callable[[], Jobs]) -> ScriptRun:
         if study not in _runs:
             is_first = not _runs
             _runs[study] = ScriptRun(study, read_jobs())
+            if is_first and os.getpid() != _IMPORTING_PID:  # `multiprocessing` drops the exit functions of the parent.
+                atexit.register(_end_script)
             if is_first and (shell := _get_shell()) is not None:
                 shell.events.register("post_run_cell", _end_cell)
         return _runs[study]
@@ -124,8 +126,8 @@ def _end_runs(has_failed: bool) -> None:
 
 
 def _get_shell() -> Any:
-    """Return IPython's shell, or None in a script."""
-    get_ipython = getattr(builtins, "get_ipython", None)
+    """Return IPython's shell, or None in a script. The built-in `get_ipython` exists only while a cell runs."""
+    get_ipython = getattr(sys.modules.get("IPython"), "get_ipython", None)
     return get_ipython and get_ipython()
 
 

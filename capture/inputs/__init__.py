@@ -10,7 +10,7 @@
 | `observer` | turns audit events, calls of `os.stat` and reads of `os.environ` into notes |
 | `entries` | shows the calls of `DirEntry.stat` to the observer |
 | `user_calls` | shows the observer that the user's code reads the date or sets the locale |
-| `connections`, `open_outputs` | keep track of the sockets and the output files that stay open between calls |
+| `children`, `connections`, `open_outputs` | keep track of the processes, sockets and outputs that outlast a call |
 | `commands` | finds the files and variables that a subprocess may use |
 | `command_files` | builds the record of a command of `job run --resume`, which no observer sees |
 | `command_search`, `shell_words` | find the paths that such a command and its scripts name |

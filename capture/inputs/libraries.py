@@ -30,17 +30,10 @@ from .record import (
     state_of,
     status_of,
 )
+from .unchecked import WATCHED
 
 _PACKAGE: Final = __name__.partition(".")[0]
 _STARTED_S: Final = time.time()
-# These libraries have compiled code, but open the user's files in ways that `observer.py` sees, or open none. A missing
-# name costs only time, because the calls then run again.
-_WATCHED: Final = frozenset({
-    "aiohttp", "brotli", "charset_normalizer", "cryptography", "h5py", "lz4", "markupsafe", "matplotlib", "mpi4py",
-    "msgpack", "numba", "numpy", "orjson", "pandas", "pillow", "polars", "psutil", "pyarrow", "pydantic",
-    "pydantic_core", "pyyaml", "regex", "scikit_learn", "scipy", "shapely", "simplejson", "statsmodels", "wrapt",
-    "zstandard",
-})  # fmt: skip
 # These libraries connect to servers in compiled code, where no audit event shows it.
 SERVER_CLIENTS: Final = frozenset({
     "confluent_kafka", "grpcio", "mariadb", "mysqlclient", "oracledb", "psycopg", "psycopg2", "psycopg2_binary",
@@ -101,8 +94,8 @@ def find_unwatched_libraries(names: frozenset[str], module_count: int) -> tuple[
     packages = _resolve_packages(names)
     unwatched = {package.lstrip("_") for package in packages} & {"sqlite3", "dbm", "shelve", "ctypes"}
 
-    # Follow the dependencies of pure Python distributions, and collect the compiled ones that are not in _WATCHED.
-    seen = {*_WATCHED}
+    # Follow the dependencies of pure Python distributions, and collect the compiled ones that are not in WATCHED.
+    seen = {*WATCHED}
     pending = [name for package in _third_party_packages(packages) for name in _find_providers(package)]
     while pending:
         name = pending.pop()

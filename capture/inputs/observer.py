@@ -19,7 +19,6 @@ from typing import Any, Final
 from urllib.parse import unquote
 
 from ...common.audit_hook import REQUEST_EVENT, listen
-from ...common.system import system
 from ...sources.ambient import VOLATILE
 from ...sources.modules import attributes_of, codes_in
 from ..code.variables import (
@@ -33,6 +32,7 @@ from ..code.variables import (
     digest_of_variable,
 )
 from ..state.receiving import is_on_ranks
+from .children import Children
 from .commands import find_command_inputs
 from .connections import Connections
 from .entries import Entries
@@ -88,7 +88,7 @@ class Observer:
         self.searched: set[str] = set()  # the names that `ctypes` has loaded without a directory
         self.connections = Connections()
         self.open_outputs = OpenOutputs()
-        self.has_started_children = system.has_children()  # Later calls may use a child without starting it.
+        self.children = Children()
         self.has_set_locale = False
         self._get_footprints = footprints
         # The program's values cover what a module reads on import, but only as the first MPI rank sees it.
@@ -195,7 +195,7 @@ class Observer:
 
     def _on_child_started(self, frame: FrameType) -> None:
         if origin_of(frame) is not Origin.NOBODY:
-            self.has_started_children = True
+            self.children.may_exist = True
             self._record_variables(frame, [IN_SUBPROCESS])  # Unlike `_record_mark`, this also records the `setup`.
 
     def _on_connection(self, frame: FrameType, connection: Any) -> None:
@@ -242,7 +242,7 @@ class Observer:
         is_input = access != os.O_WRONLY and not flags & (os.O_TRUNC | os.O_EXCL)
         is_appending = access != os.O_RDONLY and flags & (os.O_APPEND | os.O_TRUNC) == os.O_APPEND
         if is_appending or not is_input:
-            self._watch_output(frame, os.path.abspath(os.fsdecode(name)), is_appending)
+            self._watch_output(frame, os.path.abspath(os.fsdecode(name)), flags)
 
         for footprint, is_inheritable in self._find_footprints(frame, is_input):
             path = resolve_path(footprint, name)
@@ -256,10 +256,10 @@ class Observer:
                 if access != os.O_RDONLY:
                     footprint.updated.add(path)
 
-    def _watch_output(self, frame: FrameType, path: str, is_appending: bool) -> None:
+    def _watch_output(self, frame: FrameType, path: str, flags: int) -> None:
         """Note an output in case it stays open, even if an import or a hook opens it."""
         if is_data(path, os.getcwd()) and origin_of(frame) is not Origin.NOBODY:
-            self.open_outputs.add(path, size_of(path) if is_appending else 0)
+            self.open_outputs.add(path, is_emptied=bool(flags & os.O_TRUNC))
 
     def _on_listing(self, frame: FrameType, event: str, event_args: tuple[Any, ...]) -> None:
         """Record that a directory is listed, together with the glob pattern that selects the entries."""

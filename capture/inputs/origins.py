@@ -20,7 +20,7 @@ _IGNORED_MODULES: Final = frozenset({
 })  # fmt: skip
 # The user's code uses a client of its own if it has called one of these parts of Penstock.
 _CLIENT_PARTS: Final = ("client", "executor", "adapters", "compute.tasks.task")
-_IGNORED_FUNCTIONS: Final = frozenset({"rmtree", "realpath"})
+_IGNORED_FUNCTIONS: Final = frozenset({"rmtree", "realpath", "cpu_count"})  # joblib counts cores with a subprocess.
 _SYSTEM_DIRECTORIES: Final = (
     "proc",
     "sys",

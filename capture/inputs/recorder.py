@@ -19,7 +19,6 @@ from functools import lru_cache
 from itertools import islice
 from typing import Any, Final, NamedTuple
 
-from ...common.system import system
 from ...protocol.reuse import unpack_record_options
 from ...sources.ambient import LOCALE_VARIABLES, has_locale, read_ambient
 from ...sources.modules import own_path
@@ -75,7 +74,7 @@ class Recording:
     started_s = 0.0
     modules: frozenset[str] = frozenset()
     strings: Iterable[str] = ()  # the strings in the function's constants and globals
-    unwatched_code: tuple[str, ...] = ()  # the names of the code that may read files unseen
+    unwatched_code: frozenset[str] = frozenset()  # the names of the code that may read files unseen
     mapped: frozenset[str] = frozenset()  # the files to which the call can write through a global
     has_connection = False  # whether a connection of the user's code was open at the start
     output_sizes: Mapping[str, int] = {}  # the sizes of the outputs that were open at the start
@@ -216,7 +215,7 @@ class Recorder:
             self._scan_compiled()
 
         self._add_unseen_inputs(recording)
-        self._add_open_outputs(recording)
+        self._add_open_outputs(recording, is_final)
         marks = self._list_marks(recording) + recording.marks
         if self._observer.has_set_locale or has_locale():
             variables = self._observer.describe_variables(LOCALE_VARIABLES)
@@ -332,9 +331,8 @@ class Recorder:
 
     def _add_constant_files(self, recording: Recording) -> None:
         """Record the files that the function's constants and globals name, if its code may read them unseen."""
-        recording.unwatched_code = (
-            find_unwatched_libraries(recording.modules, len(sys.modules)) or recording.unwatched_code
-        )
+        if libraries := find_unwatched_libraries(recording.modules, len(sys.modules)):
+            recording.unwatched_code = recording.unwatched_code.union(libraries)
         if not recording.strings:
             return
         may_read_unseen = recording.unwatched_code or (self._compiled and self._has_compiled())
@@ -367,10 +365,10 @@ class Recorder:
         """
         footprint = recording.footprint
         has_seen_subprocess = footprint is not None and (VARIABLE, IN_SUBPROCESS) in footprint.inputs
-        if self._observer.has_started_children and system.has_children() and not has_seen_subprocess:
-            recording.unwatched_code = recording.unwatched_code or (CHILDREN,)
+        if not has_seen_subprocess and self._observer.children.is_any_running():
+            recording.unwatched_code |= {CHILDREN}
         if footprint is not None and footprint.has_database:
-            recording.unwatched_code = recording.unwatched_code or ("sqlite3",)
+            recording.unwatched_code |= {"sqlite3"}
         # The call may have read whole directories. If these are too large to record, the record is incomplete.
         if footprint is not None and footprint.hides_reads and not footprint.add_directories():
             recording.is_incomplete = True
@@ -388,13 +386,23 @@ class Recorder:
                 # No file matches the state UNKNOWN, so a result with this input is never reused.
                 recording.earlier_inputs = {**(recording.earlier_inputs or {}), (MEASURED, path): UNKNOWN}
 
-    def _add_open_outputs(self, recording: Recording) -> None:
+    def _add_open_outputs(self, recording: Recording, is_final: bool) -> None:
         """Record the open files that have grown during a call."""
         open_outputs = self._observer.open_outputs
         for path, size in open_outputs.measure().items():
             start = recording.output_sizes.get(path, open_outputs.first_sizes.get(path, 0))
-            if size > start:
-                self._ensure_footprint(recording).append(path, start)
+            if size <= start or self._is_written_by_other_call(recording, path):
+                continue
+
+            self._ensure_footprint(recording).append(path, start)
+            # If any call of a later run has to be computed, its worker would delete what the reused calls have written.
+            if is_final and open_outputs.is_emptied_by_each_worker(path):
+                reason = f'{os.path.basename(path)}, which stays open with the mode "w" instead of "a"'
+                recording.earlier_inputs = {**(recording.earlier_inputs or {}), (READ, reason): UNKNOWN}
+
+    def _is_written_by_other_call(self, recording: Recording, path: str) -> bool:
+        footprints = [other.footprint for other in [*self._recordings] if other is not recording]
+        return any(footprint is not None and path in footprint.written for footprint in footprints)
 
     def _list_marks(self, recording: Recording) -> tuple[str, ...]:
         """Return the marks for the unchecked things that a call may have used without an event."""

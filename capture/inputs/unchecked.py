@@ -22,6 +22,15 @@ SERVER: Final = f"{CHANGING}a server"
 DATE: Final = f"{CHANGING}the date"
 EARLIER_RELEASE: Final = f"{CHANGING}an earlier release"  # Its records cannot show that no server was used.
 
+# These libraries have compiled code, but open the user's files in ways that `observer.py` sees, or open none. A missing
+# name costs only time, because the calls then run again.
+WATCHED: Final = frozenset({
+    "aiohttp", "brotli", "charset_normalizer", "cryptography", "h5py", "lz4", "markupsafe", "matplotlib", "mpi4py",
+    "msgpack", "numba", "numpy", "orjson", "pandas", "pillow", "polars", "psutil", "pyarrow", "pydantic",
+    "pydantic_core", "pyyaml", "regex", "scikit_learn", "scipy", "shapely", "simplejson", "statsmodels", "wrapt",
+    "zstandard",
+})  # fmt: skip
+
 _CAUSES: Final = {
     IN_SUBPROCESS: "a subprocess",
     IN_COMPILED: "your compiled code",
@@ -49,10 +58,15 @@ def find_undeclared(record: Record, declarations: Declarations) -> list[str]:
 
     marks = []
     if not declarations.has_files:
-        marks += [name for name in names if name.startswith(UNWATCHED)]
+        marks += [name for name in names if name.startswith(UNWATCHED) and not _is_watched_by_now(name)]
     if not declarations.has_age:
         marks += [name for name in names if name.startswith(CHANGING)]
     return marks
+
+
+def _is_watched_by_now(mark: str) -> bool:
+    """Return whether a mark names a library that only an earlier release has taken for unwatched."""
+    return mark.removeprefix(IN_LIBRARY) in WATCHED
 
 
 def explain(marks: list[str]) -> str:

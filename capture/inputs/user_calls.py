@@ -11,6 +11,7 @@ import sys
 import time
 from collections.abc import Callable
 from datetime import date
+from functools import partial
 from types import CodeType, FrameType, FunctionType
 from typing import Any, Final
 
@@ -37,12 +38,16 @@ def watch_user_calls(on_date: Callable[[FrameType], None], on_locale: Callable[[
         return monitoring.DISABLE
 
     def on_call(code: CodeType, offset: int, function: Any, first_argument: Any) -> object:
-        if _reads_date(function, first_argument) and is_user_namespace((frame := sys._getframe(1)).f_globals):
-            on_date(frame)
-            return None
         if function is locale.setlocale:
             on_locale()
-        return monitoring.DISABLE
+        frame = sys._getframe(1)
+        if not _may_read_date(function, first_argument) or not is_user_namespace(frame.f_globals):
+            return monitoring.DISABLE
+
+        # The byte after the instruction is its number of arguments. The next call from here may have other arguments.
+        if not _is_given_a_time(function, first_argument, code.co_code[offset + 1]):
+            on_date(frame)
+        return None
 
     monitoring.use_tool_id(tool, "penstock")
     monitoring.register_callback(tool, monitoring.events.PY_START, on_start)
@@ -68,16 +73,13 @@ def _may_be_users(code: CodeType, namespace: dict[str, Any]) -> bool:
     return package != _PACKAGE and "-packages/" not in path and not path.startswith(_STANDARD_PREFIXES)
 
 
-def _reads_date(function: Any, first_argument: Any) -> bool:
-    """Return whether a call reads the date. For a method that Python has not bound, `first_argument` is its owner."""
-    if any(function is reader for reader in _CLOCK_READERS):
-        return first_argument is sys.monitoring.MISSING
-    if function is time.strftime:  # Its second argument, without which it reads the clock, is not reported.
-        return True
-
+def _may_read_date(function: Any, first_argument: Any) -> bool:
+    """Return whether a function can read the date. If Python has not bound a method, `first_argument` is its owner."""
+    if type(function) is partial and _get_name(function.func) in _DATE_NAMES:
+        function = function.func
     name = _get_name(function)
-    if name in _DATE_PARSERS:
-        return type(first_argument) is str and first_argument in _DATE_NAMES
+    if name in _DATE_PARSERS or function is time.strftime or _is_clock_reader(function):
+        return True
     if name not in _DATE_NAMES:
         return False
 
@@ -87,6 +89,21 @@ def _reads_date(function: Any, first_argument: Any) -> bool:
     # A library's function, such as Django's `timezone.now`, asks a date class in turn. A method may be a simulation's.
     is_plain_function = type(function) is FunctionType and function.__qualname__ == name
     return is_plain_function and not is_user_namespace(function.__globals__)
+
+
+def _is_given_a_time(function: Any, first_argument: Any, argument_count: int) -> bool:
+    """Return whether a function that can read the date gets a time to convert instead."""
+    if function is time.strftime:
+        return argument_count == 2
+    if _is_clock_reader(function):
+        return first_argument is not sys.monitoring.MISSING and first_argument is not None
+    if _get_name(function) in _DATE_PARSERS:
+        return type(first_argument) is not str or first_argument not in _DATE_NAMES
+    return False
+
+
+def _is_clock_reader(function: Any) -> bool:
+    return any(function is reader for reader in _CLOCK_READERS)
 
 
 def _get_name(function: Any) -> object:
