@@ -1,4 +1,4 @@
-"""What Penstock cannot see is said aloud, and what Python itself looks at is recorded."""
+"""What Penstock cannot repeat is said aloud, and what Python itself looks at is recorded."""
 
 import re
 
@@ -110,18 +110,6 @@ def test_calls_that_write_through_a_global_map_run_again(study, size):
 
 
 @pytest.mark.long
-def test_a_library_that_reads_unseen_is_named_until_files_are_declared(study):
-    study.create(
-        "import sqlite3\ndef work(i): return sqlite3.connect('').execute('select 1').fetchone()\n", {"a.db": ""}
-    )
-    assert "sqlite3" not in study.check(computed=3).stderr
-    assert re.search("read by sqlite3: .*files=", study.check(computed=0).stderr)
-    study.edit("max_workers=1", "max_workers=1, files=['a.db']")
-    study.check(computed=3)
-    assert "sqlite3" not in study.check(computed=0).stderr
-
-
-@pytest.mark.long
 def test_a_checkpoint_survives_a_path_that_its_call_creates_later(tmp_path):
     script = """
         import os
@@ -190,6 +178,7 @@ def test_what_cannot_travel_gets_the_remedy(desk):
 
 @pytest.mark.long
 def test_a_matrix_that_scipy_reads_in_compiled_code_is_an_input(study):
+    study.options = "files=[]"
     matrix = "%%MatrixMarket matrix array real general\n1 1\n{}\n".format
     study.start("import scipy.io\ndef work(i): return scipy.io.mmread('m.mtx').item()\n", {"m.mtx": matrix(1)})
     study.write("m.mtx", matrix(2))

@@ -49,12 +49,16 @@ def build(study, name, source, step):
     ids=["extension", "ctypes"],
 )
 def test_compiled_code_is_built_again(study, source, script):
+    study.options = "files=[]"
     model = "import ctypes\ndef shift(x):\n    return x + ctypes.CDLL('./kernel.so').step()"
     build(study, "kernel.so", source, 1)
     study.start(script, {"model.py": model})
     build(study, "kernel.so", source, 2)
     assert "kernel.so" in study.check(computed=3).stderr
-    assert "cannot see all inputs of its compiled code" in study.check(computed=0).stderr
+    study.check(computed=0)
+    study.edit("files=[], ", "")
+    undeclared = study.compare()
+    assert (undeclared.computed, "the calls use your compiled code" in undeclared.stderr) == (3, True)
 
 
 @pytest.mark.long
@@ -66,7 +70,7 @@ def test_a_library_that_the_loader_finds_by_name_counts_with_its_place(desk, tmp
     script = f"""
         import ctypes, subprocess, penstock
 
-        with penstock.Executor.local("study") as executor:
+        with penstock.Executor.local("study", files=[]) as executor:
             print(executor.submit(lambda: {call}).result())
     """
     first, second = tmp_path_factory.mktemp("lib"), tmp_path_factory.mktemp("lib")
@@ -83,6 +87,7 @@ def test_a_library_that_the_loader_finds_by_name_counts_with_its_place(desk, tmp
 @needs_compiler
 @on_linux
 def test_a_library_in_the_search_path_of_a_program_is_built_again(study):
+    study.options = "files=[]"
     source = "int step(void) { return STEP; }"
     build(study, "libstep.so", source, 1)
     command = ["cc", "-xc", "-", "-L.", "-lstep", "-Wl,-rpath,$ORIGIN", "-o", "solver"]
@@ -105,7 +110,7 @@ def test_a_command_that_chooses_its_own_directory_or_libraries_runs_again_after_
         def run(command, env): return subprocess.call(command, shell=True, env=env)
 
         commands = ["./solver", "sh run/wrapper.sh", "cd run && LD_LIBRARY_PATH=$PWD/../lib ../solver"]
-        with penstock.Executor.local("study") as executor:
+        with penstock.Executor.local("study", files=[]) as executor:
             print(*executor.map(run, commands, [{"LD_LIBRARY_PATH": "lib"}, None, None]))
     """
     for step in (1, 2):
@@ -121,6 +126,7 @@ def test_a_command_that_chooses_its_own_directory_or_libraries_runs_again_after_
 @needs_compiler
 @on_linux
 def test_the_files_that_a_compiled_program_opens_by_itself_count(study):
+    study.options = "files=[]"
     source, library = (
         """
         #include <dlfcn.h>
@@ -151,25 +157,6 @@ def test_the_files_that_a_compiled_program_opens_by_itself_count(study):
 
 
 @pytest.mark.long
-def test_the_counts_say_when_reused_calls_have_run_code_that_cannot_be_watched(study):
-    study.create("""
-        import multiprocessing, os
-
-        def command(): return os.system("true")
-        def plain(): return 1
-        def fork():
-            (child := multiprocessing.get_context("fork").Process(target=plain)).start()
-            return child.join()
-
-        with Pool() as pool:
-            print([pool.submit(each).result() for each in (command, fork, plain)])
-    """)
-    assert "cannot see" not in study.check(computed=3).stderr
-    lines = study.check(computed=0).stderr.splitlines()
-    assert ["cannot see all inputs of its subprocesses" in line for line in lines] == [True, True, False]
-
-
-@pytest.mark.long
 def test_a_library_without_metadata_is_changed_in_place(desk):
     script = """
         import penstock, physics
@@ -190,7 +177,7 @@ def test_the_files_of_a_command_count_if_its_environment_has_bytes(desk):
     script = """
         import os, subprocess, penstock
 
-        with penstock.Executor.local("study") as executor:
+        with penstock.Executor.local("study", files=[]) as executor:
             print(executor.submit(lambda: subprocess.call("sh solve.sh", shell=True, env=os.environb)).result())
     """
     for code in (1, 2):
@@ -273,7 +260,8 @@ def test_a_cache_may_wrap_an_imported_decorator(study):
 
 @pytest.mark.long
 @on_linux
-def test_a_read_by_c_code_is_traced_to_a_constant_or_named_on_reuse(study):
+def test_a_read_by_c_code_is_traced_to_a_constant_or_declared(study):
+    study.options = "files=[]"
     script = """
         from reader import first_byte
 
@@ -290,9 +278,9 @@ def test_a_read_by_c_code_is_traced_to_a_constant_or_named_on_reuse(study):
     study.write("table.bin", "b" * 50_000)
     study.check(computed=3)
     study.edit("map(table", "map(work")
+    study.edit("files=[]", "files=['*.bin']")
     study.check(computed=3)
-    assert "read by ctypes" in study.check(computed=0).stderr
-    study.edit("max_workers=2", "max_workers=2, files=['*.bin']")
+    study.write("1.bin", "b" * 50_000)
     study.check(computed=3)
 
 
@@ -458,6 +446,7 @@ def test_the_files_of_all_ranks_of_a_collective_job_count(desk):
 
 @pytest.mark.long
 def test_the_script_of_a_subprocess_names_files_modules_and_variables(study):
+    study.options = "files=[]"
     script = """
         import subprocess, sys
 
@@ -531,6 +520,7 @@ def test_a_plugin_that_is_found_as_a_subclass_is_edited(study):
 
 @pytest.mark.long
 def test_a_command_overwrites_an_output_that_the_call_reads(study):
+    study.options = "files=[]"
     script = """
         import subprocess
         from pathlib import Path
@@ -568,7 +558,7 @@ def test_a_result_is_not_reused_if_the_path_finds_another_program(desk):
 
         def solve(command): return subprocess.check_output(command, shell=type(command) is str, text=True).strip()
 
-        with penstock.Executor.local("study") as executor:
+        with penstock.Executor.local("study", files=[]) as executor:
             print(*executor.map(solve, [["solver"], "true && A=1 solver | cat", ["nice", "solver"], "sh wrapper.sh"]))
     """
     desk.write("wrapper.sh", "if true; then solver; fi")
@@ -590,11 +580,11 @@ def test_the_counts_say_how_many_calls_continue_from_a_checkpoint(desk):
                 penstock.current_job().save(1)
             raise ValueError
 
-        with penstock.Executor.local("study") as executor:
+        with penstock.Executor.local("study", files=[]) as executor:
             [executor.submit(fail, saves).exception() for saves in (True, False)]
     """
     assert desk.python(script).stderr == "penstock: fail: 0 reused, 0 run, 2 failed\n"
-    assert "2 failed, 1 of them with values saved earlier (Penstock cannot see" in desk.python(script).stderr
+    assert "2 failed, 1 of them with values saved earlier\n" in desk.python(script).stderr
 
 
 @pytest.mark.long
@@ -646,32 +636,6 @@ def test_the_file_behind_an_external_link_of_hdf5_counts(desk):
         with h5py.File(desk.directory / "part.h5", "w") as file:
             file["x"] = [value]
         assert desk.python(script).stdout == f"{value}\n"
-
-
-@pytest.mark.long
-def test_the_counts_name_the_table_to_which_reused_calls_do_not_append(desk):
-    script = """
-        import penstock
-
-        with penstock.Executor.local("study") as executor:
-            executor.submit(lambda: open("table.csv", "a").write("row")).result()
-    """
-    assert ["do not append to table.csv again" in desk.python(script).stderr for _ in range(2)] == [False, True]
-
-
-@pytest.mark.long
-def test_the_counts_name_an_output_that_the_initializer_opens(desk):
-    script = """
-        import penstock
-
-        def prepare():
-            global table
-            table = open("table.csv", "w")
-
-        with penstock.Executor.local("study", initializer=prepare) as executor:
-            executor.submit(lambda: table.write("row")).result()
-    """
-    assert ["do not append to table.csv again" in desk.python(script).stderr for _ in range(2)] == [False, True]
 
 
 def test_a_library_that_is_upgraded_between_two_lookups_is_noticed(tmp_path, monkeypatch):

@@ -182,6 +182,7 @@ def test_optional_files_appear_and_disappear(study):
 
 @pytest.mark.long
 def test_an_sqlite_database_changes(study):
+    study.options = "files=[]"
     create = """
         import sqlite3
         sqlite3.connect("stars.db").executescript("create table stars (mass); insert into stars values (1), ({});")
@@ -272,6 +273,7 @@ def test_pyarrow_and_polars_read_files_in_the_arguments(study):
 
 @pytest.mark.long
 def test_a_subprocess_has_files_on_its_command_line(study):
+    study.options = "files=[]"
     script = """
         import subprocess
 
@@ -348,12 +350,12 @@ def test_a_second_stage_reads_the_outputs_of_the_first(study):
 @pytest.mark.long
 def test_logs_and_temporary_files_are_no_dependencies(study):
     script = """
-        import os, tempfile
+        import logging, os, tempfile
         from pathlib import Path
 
         def work(i):
-            with open("calls.log", "a") as log:
-                print(i, file=log)
+            logging.basicConfig(filename="calls.log", format="%(message)s")
+            logging.warning(i)
             with tempfile.TemporaryDirectory() as scratch:
                 Path(scratch, "mesh").write_text(str(i))
                 Path("scratch.txt").write_text(Path(scratch, "mesh").read_text())
@@ -447,7 +449,7 @@ def test_a_directory_of_the_user_is_an_input_even_if_it_is_called_penstock_study
 
         def solve(case): return subprocess.check_output(["sh", "-c", "cat $0/mesh", case], text=True)
 
-        with penstock.Executor.local("penstock-study") as executor:
+        with penstock.Executor.local("penstock-study", files=[]) as executor:
             print(executor.submit(solve, "penstock-study/data").result())
     """
     for mesh in ("coarse", "fine"):
@@ -460,7 +462,7 @@ def test_a_file_that_a_submitted_function_of_a_library_reads_is_an_input(desk):
     script = """
         import penstock, subprocess
 
-        with penstock.Executor.local("study", max_workers=1) as executor:
+        with penstock.Executor.local("study", max_workers=1, files=[]) as executor:
             print(executor.submit(subprocess.getoutput, "cat data.txt").result())
     """
     for text in ("first", "second"):

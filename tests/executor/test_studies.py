@@ -39,9 +39,10 @@ with penstock.Executor.local("study", max_workers=1) as executor:
 
 def computed(desk, *arguments):
     """Run the study, and return the inputs that it computed."""
-    (log := desk.directory / "computed").write_text("")
+    (log := desk.directory / "computed").touch()
+    earlier = log.read_text()  # If it were emptied, the calls that have appended to it would run again.
     done = desk.run(sys.executable, "-B", "study.py", *arguments)
-    found = [*map(int, log.read_text().split())]
+    found = [*map(int, log.read_text().removeprefix(earlier).split())]
     assert done.stderr.startswith(f"penstock: simulate: {200 - len(found)} reused, {len(found)} to run")
     return found
 

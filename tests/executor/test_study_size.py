@@ -17,13 +17,13 @@ pytestmark = [
 
 SMALL_BYTES = 2_000_000
 SCRIPT = """
-import sys, penstock
+import os, sys, penstock
 
 def repeat(letter, count):
     return letter * count
 
 directory, calls, count = sys.argv[1:]
-with penstock.Executor.local(directory, max_workers=1) as executor:
+with penstock.Executor.local(directory, max_workers=1, reuse=os.environ.get("MAX_AGE", True)) as executor:
     letters = [chr(33 + number % 90) + str(number) for number in range(int(calls))]
     futures = [executor.submit(repeat, letter, int(count)) for letter in letters]
     assert [future.result() for future in futures] == [letter * int(count) for letter in letters]
@@ -126,7 +126,7 @@ def test_a_study_of_a_release_before_small_studies_shrinks(desk):
     run_study(desk, calls=4, PYTHONPATH=str(OldRelease(desk.directory / "old", NINTH).path))
     assert occupied_bytes(desk.directory / "study") > 16 << 20
 
-    assert "4 reused" in run_study(desk, calls=4)
+    assert "4 reused" in run_study(desk, calls=4, MAX_AGE="1d")
     assert occupied_bytes(desk.directory / "study") < SMALL_BYTES
 
 

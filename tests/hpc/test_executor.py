@@ -31,7 +31,7 @@ def solve(squares):
     hosts = MPI.COMM_WORLD.allgather(socket.gethostname())
     return MPI.COMM_WORLD.allreduce(sum(squares[MPI.COMM_WORLD.rank :: 4])), sorted(set(hosts))
 
-with penstock.Executor.cluster("study", time="10m", cpus=2, max_nodes=2, idle="1h") as executor:
+with penstock.Executor.cluster("study", files=[], time="10m", cpus=2, max_nodes=2, idle="1h") as executor:
     squares = []
     for square in executor.map(simulate, range(int(sys.argv[1]))):
         print("confirmed", len(squares), flush=True)
@@ -121,7 +121,7 @@ def test_one_script_runs_on_a_laptop_in_a_batch_job_and_from_the_login_node(gues
     write(
         guest,
         "local.py",
-        STORY.replace('cluster("study", time="10m", cpus=2, max_nodes=2, idle="1h")', 'local("study")'),
+        STORY.replace("cluster(", "local(").replace(', time="10m", cpus=2, max_nodes=2, idle="1h"', ""),
     )
     assert "simulate: 16 reused, 0 to run" in guest.run("head", "python local.py 16").stderr
 
@@ -321,7 +321,7 @@ WITH_SOLVER = """
         return os.popen(command).read().split()[-1] if how == 2 else os.system(command)
 
     if __name__ == "__main__":
-        with penstock.Executor.cluster("study", time="10m", cpus=4, max_nodes=1) as executor:
+        with penstock.Executor.cluster("study", files=[], time="10m", cpus=4, max_nodes=1) as executor:
             print(*executor.map(solve, range(8)))
 """
 
@@ -674,7 +674,7 @@ def test_a_value_is_not_reused_if_its_call_has_handled_a_signal_itself(guest, na
 
         def solve(how): return penstock.current_job().step("all", iterate, how) if how == "step" else iterate(how)
 
-        with penstock.Executor.cluster("study") as executor:
+        with penstock.Executor.cluster("study", files=[]) as executor:
             print("result", *executor.map(solve, ["python", "c", "gil", "step", "shell"]))
     """
     write(guest, "run.py", script)

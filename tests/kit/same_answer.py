@@ -80,13 +80,14 @@ def files_containing(secret: bytes, directory: Path) -> list[Path]:
     return [path for path in directory.rglob("*") if path.is_file() and secret in path.read_bytes()]
 
 
-def source_for(executor: str, script: str) -> str:
-    """Return the source of a script that uses one of `EXECUTORS`."""
+def source_for(executor: str, script: str, options: str = "") -> str:
+    """Return the source of a script that uses one of `EXECUTORS`, with further `options` such as "files=[]"."""
     header, call = EXECUTORS[executor]
     script = textwrap.dedent(script) + ("" if "Pool(" in script else ENDING)
     workers = "" if "max_workers" in script else "max_workers=1, "
+    options += ", " * bool(options)
     before, future, script = script.rpartition("from __future__ import annotations\n")  # This line has to be first.
-    return before + future + header + "\n" + re.sub(r"\bPool\(", call + workers, script)
+    return before + future + header + "\n" + re.sub(r"\bPool\(", call + workers + options, script)
 
 
 def run_python(
@@ -135,13 +136,14 @@ class Study:
         self.ours, self.control = directory / "with-penstock", directory / "with-a-loop"
         self.libraries = directory / "site-packages"
         self.arguments: list[str] = []
+        self.options = ""  # further options of the executors in the script that `create` writes
         self.environment = dict(os.environ)
         self.ours.mkdir()
         self.control.mkdir()
 
     def create(self, script: str, files: Mapping[str, str] = {}) -> None:
-        write_files(self.ours, {**files, SCRIPT: source_for("study", script)})
-        write_files(self.control, {**files, SCRIPT: source_for("loop", script)})
+        write_files(self.ours, {**files, SCRIPT: source_for("study", script, self.options)})
+        write_files(self.control, {**files, SCRIPT: source_for("loop", script, self.options)})
 
     def start(self, script: str, files: Mapping[str, str] = {}, calls: int = 3) -> None:
         """Create the project and run it twice. The second run must compute nothing."""
@@ -214,7 +216,7 @@ class Study:
 
 
 def _contents(copy: Path) -> set[tuple[str, bytes]]:
-    """Return the names and contents of a project's files. Logs are left out, because a reused call writes no log."""
+    """Return the names and contents of a project's files. Logs are left out, because a reused call adds nothing."""
     names = [path.relative_to(copy) for path in copy.rglob("*") if path.is_file() and path.suffix != ".log"]
     return {
         (str(name), (copy / name).read_bytes())

@@ -146,11 +146,16 @@ def run(directory: Path, count: int, program: str = "throws.py", **variables: st
     """Run a program with `count` inputs. Return the results of each function, and the calls that really ran."""
     calls = directory / "calls.txt"
     calls.touch()
+    earlier = calls.read_text()  # Without these lines, the calls that have appended them would run again.
     command = [sys.executable, program, str(count)]
     output = subprocess.check_output(command, cwd=directory, env=os.environ | variables, timeout=RUN_S)
-    ran = sorted(calls.read_text().splitlines())
-    calls.unlink()
-    return json.loads(output), ran
+    return json.loads(output), sorted(calls.read_text().removeprefix(earlier).splitlines())
+
+
+def declare_age(directory: Path) -> None:
+    """Give the programs the age without which the results of releases up to 0.10.0 are not reused."""
+    for program in directory.glob("*.py"):
+        program.write_text(program.read_text().replace("max_workers=1", 'max_workers=1, reuse="1000d"'))
 
 
 def unpack(version: str, directory: Path) -> dict[str, Any]:

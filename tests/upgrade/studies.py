@@ -70,9 +70,13 @@ def variables_for(endpoint: str, token: str | None) -> dict[str, str]:
 
 
 def enqueue(variables: Mapping[str, str], *numbers: int) -> list[str]:
-    """Call the task from a program whose FACTOR is 12, and return the job ids. The program's files are then deleted."""
+    """Call the task from a program whose FACTOR is 12, and return the job ids. The program's files are then deleted.
+
+    The calls give an age, because the results of releases up to 0.10.0 are not reused without one.
+    """
     with _model(12) as directory:
-        command = [sys.executable, "-c", f"import model\nfor x in {numbers}: print(model.scale.enqueue(x).id)"]
+        code = f"import model\nfor x in {numbers}: print(model.scale.options(reuse='1d').enqueue(x).id)"
+        command = [sys.executable, "-c", code]
         env = {**os.environ, **variables, "PYTHONPATH": _search_path(directory)}
         return subprocess.check_output(command, cwd=directory, env=env, text=True, timeout=LIMIT_S).split()
 

@@ -51,7 +51,7 @@ def first(results):
 def fail():
     raise NotFound("raised")
 
-with penstock.Executor(queue=QUEUE, pickled_results=True, state=True, reuse=True) as executor:
+with penstock.Executor(queue=QUEUE, pickled_results=True, state=True, reuse="1h") as executor:
     parent = executor.submit(run, Trial("is ", 2))
     child, failed = executor.submit(first, parent), executor.submit(fail)
     if "ONLY_SUBMIT" in os.environ:
@@ -122,7 +122,8 @@ def test_the_ids_of_bound_arguments_and_of_our_classes_are_those_of_0_10_0(desk)
             pass
 
         bound = [((), {}), ((1,), {"b": 1, "a": 2}), ((), {"a": [1], "b": 2}), (({"b": 1, "a": 2},), {})]
-        with Executor.local("study", max_workers=1, initializer=start, initargs=({"y": 1, "x": 2},)) as executor:
+        options = {"initializer": start, "initargs": ({"y": 1, "x": 2},), "reuse": "1d"}
+        with Executor.local("study", max_workers=1, **options) as executor:
             for args, kwargs in bound:
                 function = functools.partial(count, *args, **kwargs)
                 executor.submit(function, Room(ranks=2), JobStatus.DONE, penstock.Timeout("late")).result()

@@ -11,7 +11,7 @@ from kit.waiting import wait_until
 
 from penstock.cli.local.private_daemon import PrivateDaemon
 
-from . import keep_bytecode
+from . import keep_bytecode, keep_study
 
 pytestmark = pytest.mark.slow
 
@@ -33,7 +33,7 @@ print(call(penstock.results("study", function="make_adder")["result"][1], 1))
 print(row["result.score"], len(row["result.weights"]), call(row["result.model"].predict))
 """
 REUSE = """
-with penstock.Executor.local("study", max_workers=1, version="1") as executor:
+with penstock.Executor.local("study", max_workers=1, version="1", reuse="1000d") as executor:
     scaler = executor.submit(make_scaler, 2)
     print(call(scaler.result(), 5))
     print(executor.submit(lambda scale: scale(5), scaler).exception().message)
@@ -65,7 +65,8 @@ def test_a_table_opens_whole_and_its_functions_name_both_pythons(run):
 
 
 @pytest.mark.parametrize("days_later", [1, 100])  # The digests of the last run expire after 30 days.
-def test_a_study_runs_again_and_names_the_python_as_the_cause(run, days_later):
+def test_a_study_runs_again_and_names_the_python_as_the_cause(run, project, days_later):
+    keep_study.declare_age(project)
     output = run(["functions.py"], days_later)
     assert output.stdout == "[1, 2]\n3\n"
     cause = f"(changed since the last run: the Python version, from 3.11 to {NUMBER})"

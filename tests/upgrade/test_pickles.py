@@ -25,9 +25,9 @@ PICKLED_NAMES = {
     "penstock.compute.tasks.known.Home": "",
     "penstock.compute.tasks.retry_later.RetryLater": "",
     "penstock.compute.tasks.task.Task": (
-        "_batch_max _home _is_mpi_optional _of_submitter _positional _queues _retry_on _reuse _reuse_ms _shares_limit "
-        "_version _warned batch bundle concurrency function is_coroutine job_options name named queue ranks rate "
-        "time_limit_s typed validate"
+        "_batch_max _files _home _is_mpi_optional _of_submitter _positional _queues _retry_on _reuse _reuse_ms "
+        "_shares_limit _version _warned batch bundle concurrency function is_coroutine job_options name named queue "
+        "ranks rate time_limit_s typed validate"
     ),
     "penstock.compute.tasks.task.TaskSubmitter": "_options task",
     "penstock.peers.errors.NotFound": "hint message",

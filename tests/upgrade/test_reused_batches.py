@@ -20,7 +20,7 @@ from .old_release import SIXTH, unpack_release
 TASKS = """
     import penstock
 
-    @penstock.task(queue="doubles", ranks=2, batch=True, reuse=True)
+    @penstock.task(queue="doubles", ranks=2, batch=True, reuse="1h")
     def double(comm, jobs):
         return [2 * job["x"] for job in jobs]
 """

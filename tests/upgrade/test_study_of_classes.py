@@ -1,4 +1,4 @@
-"""A study of 0.8.0 stays reused, except for the calls whose results that release may have got wrong."""
+"""A study of 0.8.0 stays reused with an age, except for the calls whose results that release may have got wrong."""
 
 import json
 import os
@@ -104,7 +104,7 @@ def add_mass(parent, more):
     return parent[0].mass + more
 
 began, found = time.time(), {}
-with penstock.Executor.local("study", max_workers=1) as executor:
+with penstock.Executor.local("study", max_workers=1, reuse="1d") as executor:
     futures = {name: executor.submit(stamp(function), v) for name, (function, v) in CALLS.items()}
     if os.environ["JOB_ID"] == "write":
         executor.submit(save_file, 0).result()

@@ -101,7 +101,8 @@ def test_a_study_runs_mpi_tasks_and_reuses_them_until_their_code_or_the_file_of_
     def run(factor, data):
         desk.write("tasks.py", TASKS.replace("FACTOR", str(factor)).replace("BUNDLE", "False"))
         desk.write("data", str(data))
-        desk.write("runs", "")
+        (log := desk.directory / "runs").touch()
+        earlier = log.read_text()
         desk.python(f"""
             import functools, os, time, penstock, pytest
             from tasks import add, cubes, squares
@@ -124,7 +125,7 @@ def test_a_study_runs_mpi_tasks_and_reuses_them_until_their_code_or_the_file_of_
                 assert [it for it, _ in squared] == [{factor} * x**2 for x in range(40) if x != 13]
                 assert {{rank for _, rank in squared}} == {{0, 1}}
         """)
-        runs = (desk.directory / "runs").read_text().split()
+        runs = log.read_text().removeprefix(earlier).split()
         return runs.count("add"), runs.count("square")
 
     assert [run(1, 100), run(1, 100), run(1, 2000), run(30, 2000)] == [(2, 40), (0, 1), (2, 1), (2, 40)]

@@ -29,7 +29,7 @@ def test_a_general_logging_configuration_hides_no_warning(desk, statement, count
             for _ in range(2):
                 [*executor.options(gpus=99).map(subprocess.getoutput, ["true"])]
     """)
-    assert [done.stderr.count(it) for it in ("the calls run anyway", "cannot see all inputs")] == [count] * 2
+    assert [done.stderr.count(it) for it in ("the calls run anyway", "a later run will compute")] == [count] * 2
 
 
 @pytest.mark.parametrize(
@@ -53,7 +53,7 @@ def test_a_call_that_expects_the_whole_batch_job_gets_a_warning_there(desk):
     script = """
         import os, penstock
 
-        with penstock.Executor.local("study", max_workers=1) as executor:
+        with penstock.Executor.local("study", max_workers=1, files=[]) as executor:
             executor.submit(os.system, "echo $SLURM_NTASKS {}").result()
     """
     job = {"SLURM_JOB_ID": "7"}
@@ -69,7 +69,7 @@ def test_a_result_has_a_warning_if_its_solver_went_on_after_a_signal(desk):
 
         def solve(): return subprocess.getoutput(f"kill -USR1 {os.getpid()}; sleep 2; echo early")
 
-        with penstock.Executor.local("study") as executor:
+        with penstock.Executor.local("study", files=[]) as executor:
             print(executor.submit(solve).result())
     """
     for number in range(2):

@@ -188,9 +188,11 @@ def test_a_study_runs_only_the_stages_that_a_change_reaches(desk):
     """
 
     def run(total):
-        runs = desk.write("runs", "")
-        return int(desk.python(script.replace("TOTAL", total)).stdout), sorted(runs.read_text().split())
+        earlier = runs.read_text()
+        value = int(desk.python(script.replace("TOTAL", total)).stdout)
+        return value, sorted(runs.read_text().removeprefix(earlier).split())
 
+    runs = desk.write("runs", "")
     desk.write("a", "1")
     desk.write("b", "20")
     assert run("sum")[0] == 42

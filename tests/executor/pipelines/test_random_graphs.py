@@ -88,6 +88,7 @@ class Model:
 def test_a_random_graph_gives_the_results_of_plain_calls_and_runs_only_what_it_must(tmp_path, seed):
     model, written, perhaps = Model(seed), {}, set()
     (tmp_path / "model.py").write_text(MODEL)
+    (tmp_path / "runs").touch()
     for step in range(7):
         functions = [f"def kind_{n}(node, it): return work(node, it, {it})" for n, it in enumerate(model.factors)]
         files = {f"input-{node}": text for node, text in enumerate(model.inputs)}
@@ -95,13 +96,13 @@ def test_a_random_graph_gives_the_results_of_plain_calls_and_runs_only_what_it_m
             if written.get(name) != text:
                 (tmp_path / name).write_text(text)
                 written[name] = text
-        (tmp_path / "runs").write_text("")
+        earlier = (tmp_path / "runs").read_text()
         values, runnable = model.plain()
         victim = model.random.randrange(NODES) if step in (0, 4) else -1
         command = [sys.executable, "script.py", json.dumps(model.graph), str(victim)]
         done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=120, check=False)
         assert done.returncode == (-signal.SIGKILL if victim >= 0 else 0), done.stderr
-        runs = [*map(int, (tmp_path / "runs").read_text().split())]
+        runs = [*map(int, (tmp_path / "runs").read_text().removeprefix(earlier).split())]
         assert len(runs) == len({*runs}), step
         assert {*runs} <= runnable - model.stored, step
         if victim >= 0:  # The results that the program has not seen may have been stored, too.

@@ -146,10 +146,11 @@ with penstock.Executor.local(sys.argv[1], max_workers=1) as executor:
 
 def run_study(desk, calls, directory="study", code=0):
     """Run the study's script, and return how many calls have run."""
-    (runs := desk.directory / "runs").write_text("")
+    (runs := desk.directory / "runs").touch()
+    earlier_count = len(runs.read_text())
     done = desk.run(sys.executable, desk.write("run.py", STUDY), directory, str(calls), code=code)
     assert ("is damaged (run the program again" in done.stderr) == bool(code)
-    return len(runs.read_text())
+    return len(runs.read_text()) - earlier_count
 
 
 def large_files(directory):
