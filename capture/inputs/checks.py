@@ -22,7 +22,7 @@ from ...sources.ambient import read_ambient
 from ...sources.distributions import find_distributions, read_version
 from ..code.variables import MISSING, SETUP, digest_of_text, digest_of_variable
 from . import record as inputs
-from .record import LIBRARY, OUTPUTS, TESTED, UPDATED, VARIABLE, WRITTEN, Record, State
+from .record import LIBRARY, OUTPUTS, TESTED, UPDATED, VARIABLE, WHOLE_OUTPUTS, WRITTEN, Record, State
 from .shared_pools import RunningPool, explain_uncompared_variable, find_difference, is_from_environment
 from .unchecked import Declarations, explain, find_undeclared
 
@@ -60,6 +60,16 @@ class _Writer(NamedTuple):
     kind: int
     state: State
     is_intact: bool
+
+    @property
+    def time_ns(self) -> int:
+        """When the call has left the file, or 0 if that is unknown."""
+        stamp, _ = self.state
+        return 0 if stamp is None else stamp[1]
+
+    def is_contained_in(self, path: str) -> bool:
+        """Return whether other calls may just have appended to a file that this call has started."""
+        return self.kind == UPDATED and inputs.has_only_grown(path, self.state)
 
 
 class Verdict(NamedTuple):
@@ -132,7 +142,7 @@ class InputCheck:
         for position, data in enumerate(packed):
             record = records[data]
             for kind, name, state in record.inputs if verdicts[position].outputs else ():
-                if kind in (WRITTEN, UPDATED) and not self._is_out_of_sight(record, kind, name):
+                if kind in WHOLE_OUTPUTS and not self._is_out_of_sight(record, kind, name):
                     writer = _Writer(position, kind, state, self._is_unchanged(record, kind, name, state))
                     writers_by_path.setdefault(self._resolve_output(record, name), []).append(writer)
 
@@ -161,14 +171,16 @@ class InputCheck:
     def _select_outdated_writers(self, path: str, writers: list[_Writer], verdicts: list[Verdict]) -> list[int]:
         """Return the positions of the calls that have to run again for the sake of a file that they have written.
 
-        Only one call's version of the file can be left, so it is enough that the file matches one record. Otherwise
-        all calls that have updated it run again, or else the last call that has replaced it.
+        Only one call's version of the file can be left. The calls that have updated it after that version run again,
+        which are all of them if it matches no record. If calls have only replaced it, the last one runs again then.
         """
-        if any(writer.is_intact for writer in writers):
+        if any(writer.is_intact and writer.kind == WRITTEN for writer in writers):
             return []
 
-        if updaters := [writer for writer in writers if writer.kind == UPDATED]:
-            outdated = [writer for writer in updaters if not inputs.has_only_grown(path, writer.state)]
+        if updaters := [writer for writer in writers if writer.kind != WRITTEN]:
+            version_ns = max((writer.time_ns for writer in updaters if writer.is_intact), default=-1)
+            later_updaters = [writer for writer in updaters if writer.time_ns > version_ns]
+            outdated = [writer for writer in later_updaters if not writer.is_contained_in(path)]
             return [writer.position for writer in outdated if not verdicts[writer.position].changed]
 
         is_being_written = path in self._writers and not self._writers[path].done()
@@ -199,7 +211,7 @@ class InputCheck:
         if self._view.setup and record.of_setup and (changed := self._check_setup(record.of_setup, record.directory)):
             return changed
         for kind, name, state in record.inputs:
-            is_compared_later = kind in (WRITTEN, UPDATED, LIBRARY) or is_from_environment(kind, name)
+            is_compared_later = kind in WHOLE_OUTPUTS or kind == LIBRARY or is_from_environment(kind, name)
             if is_compared_later or self._is_unchanged(record, kind, name, state):
                 continue
             if not self._is_out_of_sight(record, kind, name):

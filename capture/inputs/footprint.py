@@ -16,6 +16,7 @@ from .origins import is_data
 from .record import (
     APPENDED,
     DIRECTORY,
+    EDITED,
     LINK,
     LISTED,
     MEASURED,
@@ -209,13 +210,19 @@ class Footprint:
         """Return the outputs that still exist, with their states."""
         outputs: Inputs = {}
         for path in filter(os.path.exists, self._drop_ignored([*self.written - self.appended.keys()])):
-            kind = WRITTEN if path in self.replaced else UPDATED
+            kind = self._classify_output(path)
             outputs[kind, path] = state_of_output(kind, path) if is_final else UNKNOWN
 
         for path in filter(os.path.isfile, self._drop_ignored([*self.appended])):
             start = 0 if path in self.opened else self.appended[path]  # What the call has read must stay too.
             outputs[APPENDED, path] = state_of_range(path, start, size_of(path))
         return outputs
+
+    def _classify_output(self, path: str) -> int:
+        has_read_old_contents = path in self.opened and (READ, path) in self.inputs and not self._has_missed(path)
+        if has_read_old_contents:
+            return EDITED
+        return WRITTEN if path in self.replaced else UPDATED
 
     def _is_wrong_guess(self, path: str, state: State) -> bool:
         """Return whether a string has only looked like a path, and has not named a file."""

@@ -28,11 +28,13 @@ from .trees import digest_tree, read_tree
 # The kinds of inputs. For TESTED, the call has only asked whether a path exists. For MEASURED it has used `stat`, and
 # for ALLOWED `os.access`. The name of a LISTED input is a directory, a null character and a glob pattern.
 READ, WRITTEN, TESTED, MEASURED, LISTED, VARIABLE, LIBRARY, LINK, ALLOWED = range(9)
-# There are three kinds of outputs. The call has replaced a WRITTEN file. It may have kept some contents of an UPDATED
+# These are the kinds of outputs. The call has replaced a WRITTEN file. It may have kept some contents of an UPDATED
 # file. The stamp of an APPENDED file has only the start and the end of the bytes by which it grew during the call.
 UPDATED, APPENDED = range(9, 11)
 TREE: Final = 11  # This input stands for the names, sizes and times of all files below a directory.
-OUTPUTS: Final = frozenset({WRITTEN, UPDATED, APPENDED})
+EDITED: Final = 12  # This is like UPDATED, but the call has read the old contents, so bytes that are added count too.
+WHOLE_OUTPUTS: Final = frozenset({WRITTEN, UPDATED, EDITED})
+OUTPUTS: Final = WHOLE_OUTPUTS | {APPENDED}
 VERSION: Final = 1  # Records up to 0.10.0 have no version. They do not show the use of a server or of the date.
 DIRECTORY = b"directory"
 FILE = b"file"
@@ -185,10 +187,14 @@ def _state_of_contents(path: str, status: os.stat_result, hashes: bool) -> State
 
 
 def state_of_output(kind: int, path: str) -> State:
-    """Return the state of a file that is WRITTEN or UPDATED. The latter always shows its size, for `has_only_grown`."""
+    """Return the state of one of the WHOLE_OUTPUTS.
+
+    Unless the file is WRITTEN, it always gets a size, for `has_only_grown`, and a time that orders its versions.
+    """
+    now_ns = time.time_ns()
     stamp, digest = state_of(kind, path)
-    if kind == UPDATED and stamp is None and os.path.isfile(path):
-        return (size_of(path), 0, 0, 0), digest
+    if kind != WRITTEN and stamp is None and os.path.isfile(path):
+        return (size_of(path), now_ns, 0, 0), digest
     return stamp, digest
 
 

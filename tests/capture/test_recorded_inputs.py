@@ -198,6 +198,40 @@ def test_a_progress_file_that_all_calls_overwrite_does_not_prevent_reuse(study):
 
 
 @pytest.mark.long
+def test_the_calls_whose_updates_of_a_shared_file_are_lost_run_again(study):
+    study.start("""
+        from pathlib import Path
+
+        def work(i):
+            table = Path("table.txt")
+            rows = table.read_text().split() if table.exists() else []
+            table.write_text(" ".join(sorted({*rows, str(i)}, reverse=True)))
+
+        with Pool(max_workers=1) as pool:
+            print(*pool.map(work, range(3)))
+    """)
+    study.write("table.txt", "1 0")
+    study.check(computed=1)
+    study.remove("table.txt")
+    study.check(computed=3)
+    study.check(computed=0)
+
+
+@pytest.mark.long
+def test_a_call_that_edits_its_input_in_place_sees_added_lines(study):
+    script = """
+        def work(i):
+            with open(f"{i}.txt", "r+") as file:
+                text = file.read()
+                file.seek(0)
+                file.write(text.upper())
+    """
+    study.start(script, {f"{i}.txt": "a\n" for i in range(3)})
+    study.write("1.txt", "A\nb\n")
+    study.check(computed=1)
+
+
+@pytest.mark.long
 def test_calls_that_take_turns_at_one_output_make_it_again(study):
     study.create("""
         from pathlib import Path
