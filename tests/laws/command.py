@@ -30,6 +30,8 @@ from .pipelines import plan as pipeline_plan
 from .pipelines import run as pipeline_run
 from .pools import run as pool_run
 from .releases import release, rounds
+from .reuse import plan as reuse_plan
+from .reuse import run as reuse_run
 from .schedules import plan as schedule_plan
 from .schedules import run as schedule_run
 from .services import plan as service_plan
@@ -75,6 +77,10 @@ def play_study(plan, directory: Path, options: argparse.Namespace) -> dict[str, 
     return study_run.play(plan, directory, Setup(bug=options.bug))
 
 
+def play_reuse(plans: list, directory: Path, options: argparse.Namespace) -> dict[int, dict[str, list[str]]]:
+    return reuse_run.play(plans, directory, Setup(bug=options.bug, interrupted=interrupted))
+
+
 def play_pools(plan, directory: Path, options: argparse.Namespace) -> dict[str, list[str]]:
     return pool_run.play(plan, options.bug, directory / "calls.log" if options.keep else None)
 
@@ -93,12 +99,15 @@ SUBJECTS = {
     "jobs": (deploy_plan.draw_with_deploy, play_jobs),
     "pipelines": (pipeline_plan.draw, lambda plan, directory, _: pipeline_run.play(plan, directory)),
     "real_pipelines": (pipeline_plan.draw_real, play_real_pipeline),
+    "reuse": (reuse_plan.draw, play_reuse),
     "schedules": (schedule_plan.draw, lambda plan, *_: schedule_run.play(plan)),
     "pools": (job_plan.draw_simulated, play_pools),
     "services": (service_plan.draw, play_service),
     "studies": (study_plan.draw, play_study),
     "values": (value_plan.draw, play_values),
 }
+# These subjects play a batch of plans at once, and return the violations by seed. This function forms their batches.
+BATCHERS = {"reuse": reuse_plan.split_into_batches}
 
 
 def prepare_process() -> None:
@@ -110,7 +119,7 @@ def prepare_process() -> None:
 def make_executor(options: argparse.Namespace) -> Executor:
     """Return threads that wait for real programs, or processes for the subjects that patch their interpreter."""
     cores = os.cpu_count() or 1
-    if options.subject in ("jobs", "values", "real_pipelines", "handlers"):
+    if options.subject in ("jobs", "values", "real_pipelines", "handlers", "reuse"):
         return ThreadPoolExecutor(options.parallel or (2 * cores if options.subject == "jobs" else cores))
     return ProcessPoolExecutor(options.parallel or cores, get_context("spawn"), prepare_process)
 
@@ -152,18 +161,34 @@ def repeating_command(seed: int, options: argparse.Namespace) -> str:
     return f"PYTHONPATH={shlex.quote(os.path.relpath(HERE.parent))} {shlex.join(words)}"
 
 
-def play_and_describe(plan, options: argparse.Namespace) -> tuple[list[str], str]:
-    """Play one plan, and return the names of the broken laws and a report. An exception counts as a failure."""
-    (_, play), began = SUBJECTS[options.subject], time.monotonic()
+def split_into_batches(plans: list, subject: str) -> list[list]:
+    return BATCHERS[subject](plans) if subject in BATCHERS else [[plan] for plan in plans]
+
+
+def play_and_describe(batch: list, options: argparse.Namespace) -> list[tuple[list[str], str]]:
+    """Play a batch, and return the names of the broken laws and a report for each plan. An exception fails them all."""
+    _, play = SUBJECTS[options.subject]
+    started_s = time.monotonic()
     with ExitStack() as stack:
         parent = options.keep or Path(stack.enter_context(tempfile.TemporaryDirectory()))
         parent.mkdir(parents=True, exist_ok=True)
-        directory = Path(tempfile.mkdtemp(prefix=f"{plan.seed}-", dir=parent.resolve()))
+        directory = Path(tempfile.mkdtemp(prefix=f"{batch[0].seed}-", dir=parent.resolve()))
         try:
-            broken = play(plan, directory, options)
+            if options.subject in BATCHERS:
+                violations = play(batch, directory, options)
+            else:
+                violations = {plan.seed: play(plan, directory, options) for plan in batch}
         except Exception:
-            broken = {"error": [traceback.format_exc()]}
-    lines = [f"{plan.seed} {'FAILED' if broken else 'holds'} {time.monotonic() - began:.0f}s {plan}"]
+            violations = {plan.seed: {"error": [traceback.format_exc()]} for plan in batch}
+
+    duration_s = time.monotonic() - started_s
+    return [describe(plan, violations[plan.seed], duration_s, directory, options) for plan in batch]
+
+
+def describe(
+    plan, broken: dict[str, list[str]], duration_s: float, directory: Path, options: argparse.Namespace
+) -> tuple[list[str], str]:
+    lines = [f"{plan.seed} {'FAILED' if broken else 'holds'} {duration_s:.0f}s {plan}"]
     lines += [f"    {law} ({len(found)}): {found[0]}" for law, found in broken.items()]
     if broken:
         lines.append(f"    repeat: {repeating_command(plan.seed, options)}")
@@ -219,7 +244,7 @@ def main() -> int:
     of_real = ["patience", "broker_python", "pool_python"]
     unused = {"jobs": ["reduce"], "pools": ["reduce", "against", *of_real], "services": of_real}
     unused |= dict.fromkeys(("pipelines", "schedules"), ("reduce", "against", "bug", *of_real))
-    unused |= dict.fromkeys(("studies", "handlers"), ("reduce", "against", *of_real))
+    unused |= dict.fromkeys(("studies", "handlers", "reuse"), ("reduce", "against", *of_real))
     for name in unused.get(options.subject, ["reduce", "against", "patience"]):
         if getattr(options, name) != parser.get_default(name):
             parser.error(f"--{name.replace('_', '-')} does not apply to {options.subject}")
@@ -241,11 +266,12 @@ def main() -> int:
             sys.exit("The run was interrupted.")
     executor, failures, held = make_executor(options), Counter(), 0
     try:
-        for future in as_completed([executor.submit(play_and_describe, plan, options) for plan in plans]):
-            broken, report = future.result()
-            print(report, flush=True)
-            failures.update(broken)
-            held += not broken
+        batches = split_into_batches(plans, options.subject)
+        for future in as_completed([executor.submit(play_and_describe, batch, options) for batch in batches]):
+            for broken, report in future.result():
+                print(report, flush=True)
+                failures.update(broken)
+                held += not broken
     except KeyboardInterrupt:
         print("The run was interrupted.")
     finally:
