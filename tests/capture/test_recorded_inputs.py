@@ -58,7 +58,7 @@ def test_compiled_code_is_built_again(study, source, script):
     study.check(computed=0)
     study.edit("files=[], ", "")
     undeclared = study.compare()
-    assert (undeclared.computed, "the calls use your compiled code" in undeclared.stderr) == (3, True)
+    assert (undeclared.computed, "your compiled code, which Penstock" in undeclared.stderr) == (3, True)
 
 
 @pytest.mark.long
