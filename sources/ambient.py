@@ -4,6 +4,7 @@ import codecs
 import locale
 import os
 import re
+import sys
 import time
 from functools import lru_cache
 from hashlib import sha256
@@ -24,7 +25,8 @@ _SAMPLE_INTERVAL_S: Final = 61 * 86_400  # A zone is recognized by its offsets a
 def read_ambient() -> Ambient:
     """Return the settings that are in effect, however the variables spell them."""
     time_zone = _digest_time_zone(os.environ.get("TZ"), time.tzname)
-    return Ambient(time_zone, codecs.lookup(locale.getpreferredencoding(False)).name)
+    encoding = "utf-8" if sys.flags.utf8_mode else locale.getencoding()  # `getpreferredencoding` may give a warning.
+    return Ambient(time_zone, codecs.lookup(encoding).name)
 
 
 @lru_cache(maxsize=10)

@@ -48,6 +48,7 @@ def test_calls_append_again_once_their_rows_are_gone(study):
     assert run() == (8, [["header", "0", "1"]] * 4)
 
 
+@pytest.mark.long
 def test_a_task_of_a_pool_appends_again_to_the_file_that_its_module_has_opened(desk):
     tasks = """
         import logging

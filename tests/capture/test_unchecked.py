@@ -163,6 +163,28 @@ def test_a_url_that_polars_opens_is_a_server(desk, url):
     assert runs.compute("reuse='1h'") == []
 
 
+@pytest.mark.long
+def test_a_connection_that_the_module_of_a_task_has_opened_is_a_server(desk, url):
+    tasks = f"""
+        import http.client
+        from penstock import task
+
+        CONNECTION = http.client.HTTPConnection({url.split("/")[2]!r})
+        CONNECTION.connect()
+
+        @task(queue=QUEUE, reuse=True, version="1")
+        def fetch():
+            CONNECTION.request("GET", "/rate")
+            return int(CONNECTION.getresponse().read())
+    """
+    script = "import lab; print(lab.fetch.enqueue().result(60))"
+    desk.write("lab.py", tasks)
+    desk.pool("--tasks=lab", "--no-mpi")
+    assert desk.python(script).stdout == "2\n"
+    desk.write("served/rate", "3")
+    assert desk.python(script).stdout == "3\n"
+
+
 DATES = """
     import dataclasses, functools, time
     from datetime import UTC, date, datetime
@@ -335,6 +357,7 @@ SUBMITTERS = {
 }
 
 
+@pytest.mark.long_except("pool")
 @pytest.mark.parametrize("place", SUBMITTERS)
 def test_a_task_declares_its_files(desk, place):
     desk.write("lab.py", TASKS)

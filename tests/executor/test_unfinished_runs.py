@@ -76,6 +76,7 @@ def test_another_script_neither_continues_nor_finishes_a_run_and_a_repeated_call
     assert repeated not in (interrupted, of_other)
 
 
+@pytest.mark.long
 def test_a_run_in_a_forked_process_finishes_too(desk):
     script = f"""{SAMPLE}
 def run_study():
@@ -128,6 +129,7 @@ if sys.argv[1] == "fails":
     assert "a checkpoint was dropped, because its run has finished, and the calls use the date" in fresh.stderr
 
 
+@pytest.mark.long
 def test_on_a_shared_broker_only_a_declaration_allows_reuse(desk):
     script = f"""{SAMPLE}
 with penstock.Executor(queue=QUEUE, pickled_results=True, reuse=os.environ.get("MAX_AGE", True)) as executor:
