@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import os
 import threading
 import time
 from decimal import Decimal
@@ -131,6 +132,11 @@ def reused(tag):
 @task(reuse=True, version="1")
 def versioned(tag):
     record(tag, NOISE)
+
+
+@task(reuse=True, files=[])
+def with_subprocess(tag):
+    record(tag, os.system("true"))
 
 
 def spy(function):

@@ -169,6 +169,7 @@ with contextlib.redirect_stderr(io.StringIO()), stack:
         "concurrency": cell("concurrency", lab.threaded, [True].__eq__),
         "reuse": cell("reuse", lab.reused, lambda seen: len(seen) == 1, None, None),
         "version": cell("reuse", lab.versioned, lambda seen: len(seen) == 1, None, None),
+        "files": cell("reuse", lab.with_subprocess, lambda seen: len(seen) == 1, None, None),
         "bundle": cell("bundle", travelling.bundled, ["the copy of the submitter"].__eq__),
         "time_limit": cell("time_limit", lab.stuck, lambda seen: not seen and not outcome(lab.stuck)[2]),
     }
