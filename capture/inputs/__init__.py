@@ -9,7 +9,7 @@
 | `origins` | decides whether code or a file belongs to the user, a library, the system or Penstock |
 | `observer` | turns audit events, calls of `os.stat` and reads of `os.environ` into notes |
 | `entries` | shows the calls of `DirEntry.stat` to the observer |
-| `user_calls` | shows the observer that the user's code reads the date or sets the locale |
+| `user_calls` | shows the observer the calls without an audit event, such as those that read the date |
 | `children`, `connections`, `open_outputs` | keep track of the processes, sockets and outputs that outlast a call |
 | `commands` | finds the files and variables that a subprocess may use |
 | `command_files` | builds the record of a command of `job run --resume`, which no observer sees |

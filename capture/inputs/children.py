@@ -24,10 +24,12 @@ def _has_working_child() -> bool:
     if not system.has_children():
         return False
     descendants = [*islice(system.with_descendants([os.getpid()]), 1, None)]
-    return not descendants or not all(map(_is_helper, descendants))  # Some kernels do not list children.
+    return not descendants or not all(map(_is_idle, descendants))  # Some kernels do not list children.
 
 
-def _is_helper(pid: int) -> bool:
-    """Return whether a process is a daemon of MPI, or the resource tracker that a lock of `multiprocessing` starts."""
-    argv = system.command_line(pid) or [""]
+def _is_idle(pid: int) -> bool:
+    """Return whether a process has exited, is a daemon of MPI, or is the resource tracker of `multiprocessing`."""
+    argv = system.command_line(pid)
+    if not any(argv):
+        return True
     return os.path.basename(argv[0]) in _MPI_DAEMONS or ".resource_tracker import main" in argv[-1]

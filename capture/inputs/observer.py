@@ -34,7 +34,7 @@ from ..code.variables import (
 from ..state.receiving import is_on_ranks
 from .children import Children
 from .commands import find_command_inputs
-from .connections import Connections
+from .connections import PYTHON_DRIVERS, Connections
 from .entries import Entries
 from .footprint import Footprint, Inputs
 from .open_outputs import OpenOutputs
@@ -56,8 +56,8 @@ from .record import (
     find_library_file,
     size_of,
 )
-from .unchecked import DATE, IN_SUBPROCESS, SERVER
-from .user_calls import watch_user_calls
+from .unchecked import DATE, IN_LIBRARY, IN_SUBPROCESS, SERVER
+from .user_calls import Listeners, UserCalls
 
 _EVENTS: Final = (
     "open", "os.rename", "os.link", "os.symlink", "os.remove", "os.rmdir", "os.mkdir", "shutil.rmtree", "os.listdir",
@@ -90,6 +90,10 @@ class Observer:
         self.open_outputs = OpenOutputs()
         self.children = Children()
         self.has_set_locale = False
+        # Importing these libraries does not show their use. SQLite leaves this set when it first opens a database.
+        self.idle_libraries = {name for names in PYTHON_DRIVERS.values() for name in names}
+        if "sqlite3" not in sys.modules:
+            self.idle_libraries.add("sqlite3")
         self._get_footprints = footprints
         # The program's values cover what a module reads on import, but only as the first MPI rank sees it.
         self._origins = [Origin.CALL, Origin.KEPT]
@@ -106,7 +110,14 @@ class Observer:
             lambda event, event_args: _call_handler(self._on_audit_event, sys._getframe(1).f_back, event, event_args),
         )
         self._watch_variables()
-        self.sees_date = watch_user_calls(functools.partial(_call_handler, self._on_date_read), self._on_locale_set)
+        listeners = Listeners(
+            on_date=functools.partial(self._record_mark, mark=DATE),
+            on_locale=self._on_locale_set,
+            on_database=self._on_driver_connects,
+            on_sql=functools.partial(self._record_mark, mark=f"{IN_LIBRARY}the SQL of Polars"),
+            on_path=self._on_path_passed,
+        )
+        self.user_calls = UserCalls(Listeners(*(functools.partial(_call_handler, listener) for listener in listeners)))
 
         _install_watchers(
             {
@@ -203,12 +214,20 @@ class Observer:
             self.connections.add(connection)
             self._record_mark(frame, SERVER)
 
-    def _on_date_read(self, frame: FrameType) -> None:
-        # A loop may read the date very often, so search its callers only once.
-        if not all((VARIABLE, DATE) in footprint.inputs for footprint in self._get_footprints(True)):
-            self._record_mark(frame, DATE)
+    def _on_driver_connects(self, frame: FrameType) -> None:
+        if origin_of(frame) is not Origin.NOBODY:
+            self.connections.expect()
+            self._record_mark(frame, SERVER)
 
-    def _on_locale_set(self) -> None:
+    def _on_path_passed(self, frame: FrameType, name: Any) -> None:
+        """Record a string that compiled code may open as a file."""
+        for footprint, is_inheritable in self._find_footprints(frame):
+            path = resolve_path(footprint, name)
+            footprint.add_named(path, is_inheritable)
+            footprint.guessed.add(path)
+            footprint.may_write = True
+
+    def _on_locale_set(self, frame: FrameType) -> None:
         self.has_set_locale = True
 
     def _on_library_loaded(self, frame: FrameType, name: Any) -> None:
@@ -280,6 +299,8 @@ class Observer:
         """Record a change to a directory, the use of a database, or the start of a command."""
         if event in ("subprocess.Popen", "os.system", "os.posix_spawn"):
             self._on_child_started(frame)
+        elif event == "sqlite3.connect":
+            self.idle_libraries.discard("sqlite3")
 
         # `event_args` starts with the path, or with the source and the destination.
         for footprint, is_inheritable in self._find_footprints(frame):

@@ -128,6 +128,8 @@ class Recorder:
         recording = Recording(key)
         _current.set(recording)
         self._recordings.append(recording)
+        if len(self._recordings) > 1:
+            self._observer.user_calls.may_pause = False
         return recording
 
     def close(self, recording: Recording) -> None:
@@ -164,6 +166,7 @@ class Recorder:
 
         recording.started_s = time.perf_counter()
         recording.modules = modules
+        self._observer.user_calls.resume()
         recording.has_connection = self._observer.connections.is_any_open()
         recording.output_sizes = self._observer.open_outputs.measure()
 
@@ -332,7 +335,7 @@ class Recorder:
     def _add_constant_files(self, recording: Recording) -> None:
         """Record the files that the function's constants and globals name, if its code may read them unseen."""
         if libraries := find_unwatched_libraries(recording.modules, len(sys.modules)):
-            recording.unwatched_code = recording.unwatched_code.union(libraries)
+            recording.unwatched_code |= {*libraries} - self._observer.idle_libraries
         if not recording.strings:
             return
         may_read_unseen = recording.unwatched_code or (self._compiled and self._has_compiled())
@@ -411,7 +414,7 @@ class Recorder:
             marks.append(SERVER)
         if self._compiled and self._has_compiled():
             marks.append(IN_COMPILED)
-        if not self._observer.sees_date:
+        if not self._observer.user_calls.is_active:
             marks.append(DATE)
         return tuple(marks)
 

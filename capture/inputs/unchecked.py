@@ -25,10 +25,10 @@ EARLIER_RELEASE: Final = f"{CHANGING}an earlier release"  # Its records cannot s
 # These libraries have compiled code, but open the user's files in ways that `observer.py` sees, or open none. A missing
 # name costs only time, because the calls then run again.
 WATCHED: Final = frozenset({
-    "aiohttp", "brotli", "charset_normalizer", "cryptography", "h5py", "lz4", "markupsafe", "matplotlib", "mpi4py",
-    "msgpack", "numba", "numpy", "orjson", "pandas", "pillow", "polars", "psutil", "pyarrow", "pydantic",
-    "pydantic_core", "pyyaml", "regex", "scikit_learn", "scipy", "shapely", "simplejson", "statsmodels", "wrapt",
-    "zstandard",
+    "aiohttp", "brotli", "charset_normalizer", "cryptography", "h5py", "ipython", "lz4", "markupsafe", "matplotlib",
+    "mpi4py", "msgpack", "numba", "numpy", "orjson", "pandas", "pillow", "polars", "psutil", "pyarrow", "pydantic",
+    "pydantic_core", "pyyaml", "regex", "scikit_learn", "scipy", "shapely", "simplejson", "statsmodels", "wcwidth",
+    "wrapt", "zstandard",
 })  # fmt: skip
 
 _CAUSES: Final = {

@@ -1,4 +1,4 @@
-"""Notices that the user's own code reads the date or sets the locale, for which Python has no audit event.
+"""Notices the calls for which Python has no audit event, such as those that read the date or connect to a database.
 
 `sys.monitoring` reports each piece of code when it first starts, and each call in the user's code when it is first
 made. Both reports are then switched off, so that only the calls of interest cost any time.
@@ -12,9 +12,11 @@ import time
 from collections.abc import Callable
 from datetime import date
 from functools import partial
+from pathlib import PurePath
 from types import CodeType, FrameType, FunctionType
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
+from .connections import PYTHON_DRIVERS
 from .origins import is_user_namespace, task_packages
 
 _PACKAGE: Final = __name__.partition(".")[0]
@@ -23,38 +25,77 @@ _TOOL_IDS: Final = (4, 3)  # Python reserves the other ids for debuggers, profil
 _DATE_NAMES: Final = ("now", "utcnow", "today")
 _CLOCK_READERS: Final = (time.localtime, time.gmtime, time.ctime, time.asctime)  # They read it if they get no argument.
 _DATE_PARSERS: Final = ("Timestamp", "to_datetime", "datetime64")  # They read it for the argument "now" or "today".
+_SQL_NAMES: Final = ("sql", "execute")  # The SQL of Polars can name files.
 
 
-def watch_user_calls(on_date: Callable[[FrameType], None], on_locale: Callable[[], None]) -> bool:
-    """Report such calls from now on. `on_date` gets the calling frame. Return False if other tools prevent that."""
-    monitoring = sys.monitoring
-    tool = next((tool for tool in _TOOL_IDS if monitoring.get_tool(tool) is None), None)
-    if tool is None:
-        return False
+class Listeners(NamedTuple):
+    """The functions to which the calls are reported. Each gets the calling frame."""
 
-    def on_start(code: CodeType, offset: int) -> object:
-        if _may_be_users(code, sys._getframe(1).f_globals):
-            monitoring.set_local_events(tool, code, monitoring.events.CALL)
-        return monitoring.DISABLE
+    on_date: Callable[[FrameType], None]
+    on_locale: Callable[[FrameType], None]
+    on_database: Callable[[FrameType], None]  # A driver is about to connect.
+    on_sql: Callable[[FrameType], None]  # Polars runs a statement.
+    on_path: Callable[[FrameType, Any], None]  # Compiled code of pyarrow gets this string or path.
 
-    def on_call(code: CodeType, offset: int, function: Any, first_argument: Any) -> object:
-        if function is locale.setlocale:
-            on_locale()
+
+class UserCalls:
+    """Reports the calls of interest from now on, unless other tools prevent that and `is_active` is false."""
+
+    def __init__(self, listeners: Listeners) -> None:
+        self.may_pause = True  # false if calls overlap, since each of them has to be told of the date
+        self._listeners = listeners
+        self._paused: set[CodeType] = set()  # the code that has read the date during this call
+
+        monitoring = sys.monitoring
+        self._tool = next((tool for tool in _TOOL_IDS if monitoring.get_tool(tool) is None), 0)
+        self.is_active = bool(self._tool)
+        if self.is_active:
+            monitoring.use_tool_id(self._tool, "penstock")
+            monitoring.register_callback(self._tool, monitoring.events.PY_START, self._on_start)
+            monitoring.register_callback(self._tool, monitoring.events.CALL, self._on_call)
+            monitoring.set_events(self._tool, monitoring.events.PY_START)
+            # Code still runs after Python has cleared this module's globals.
+            atexit.register(monitoring.free_tool_id, self._tool)
+
+    def resume(self) -> None:
+        """Report the readings of the date again, for a new call."""
+        while self._paused:
+            code = self._paused.pop()
+            sys.monitoring.set_local_events(self._tool, code, sys.monitoring.events.NO_EVENTS)
+            sys.monitoring.set_local_events(self._tool, code, sys.monitoring.events.CALL)
+
+    def _on_start(self, code: CodeType, offset: int) -> object:
         frame = sys._getframe(1)
+        package = str(frame.f_globals.get("__name__")).partition(".")[0]
+        if package in PYTHON_DRIVERS and "connect" in code.co_name.lower():
+            self._listeners.on_database(frame)
+            return None
+        if package == "polars" and code.co_name in _SQL_NAMES:
+            self._listeners.on_sql(frame)
+            return None
+
+        if _may_be_users(code, package):
+            sys.monitoring.set_local_events(self._tool, code, sys.monitoring.events.CALL)
+        return sys.monitoring.DISABLE
+
+    def _on_call(self, code: CodeType, offset: int, function: Any, first_argument: Any) -> object:
+        frame = sys._getframe(1)
+        if function is locale.setlocale:
+            self._listeners.on_locale(frame)
+        if issubclass(type(first_argument), str | PurePath) and _is_compiled_pyarrow(function):
+            self._listeners.on_path(frame, first_argument)
+            return None
         if not _may_read_date(function, first_argument) or not is_user_namespace(frame.f_globals):
-            return monitoring.DISABLE
+            return sys.monitoring.DISABLE
 
         # The byte after the instruction is its number of arguments. The next call from here may have other arguments.
-        if not _is_given_a_time(function, first_argument, code.co_code[offset + 1]):
-            on_date(frame)
-        return None
-
-    monitoring.use_tool_id(tool, "penstock")
-    monitoring.register_callback(tool, monitoring.events.PY_START, on_start)
-    monitoring.register_callback(tool, monitoring.events.CALL, on_call)
-    monitoring.set_events(tool, monitoring.events.PY_START)
-    atexit.register(monitoring.free_tool_id, tool)  # Code still runs after Python has cleared this module's globals.
-    return True
+        if _is_given_a_time(function, first_argument, code.co_code[offset + 1]):
+            return None
+        self._listeners.on_date(frame)
+        if not self.may_pause:
+            return None
+        self._paused.add(code)  # A loop may read the date very often.
+        return sys.monitoring.DISABLE
 
 
 def add_task_package(package: str) -> None:
@@ -64,13 +105,17 @@ def add_task_package(package: str) -> None:
         sys.monitoring.restart_events()
 
 
-def _may_be_users(code: CodeType, namespace: dict[str, Any]) -> bool:
+def _may_be_users(code: CodeType, package: str) -> bool:
     """Rule out most code of libraries. This runs in the middle of any other code, so it only compares strings."""
-    package = str(namespace.get("__name__")).partition(".")[0]
     if package in task_packages:
         return True
     path = code.co_filename
     return package != _PACKAGE and "-packages/" not in path and not path.startswith(_STANDARD_PREFIXES)
+
+
+def _is_compiled_pyarrow(function: Any) -> bool:
+    """Return whether a function or class, such as `memory_map`, may open a path without any Python code."""
+    return _get_name(function) is not None and getattr(function, "__module__", None) == "pyarrow.lib"
 
 
 def _may_read_date(function: Any, first_argument: Any) -> bool:

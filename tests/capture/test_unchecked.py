@@ -14,6 +14,7 @@ from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 from importlib.util import find_spec
 
 import pytest
+from kit.postgres import postgres
 
 pytestmark = pytest.mark.slow
 
@@ -183,6 +184,85 @@ def test_a_connection_that_the_module_of_a_task_has_opened_is_a_server(desk, url
     assert desk.python(script).stdout == "2\n"
     desk.write("served/rate", "3")
     assert desk.python(script).stdout == "3\n"
+
+
+DATABASE = """
+    import importlib, sys
+
+    def connect():  # Libraries such as pandas and SQLAlchemy import their drivers like this.
+        return importlib.import_module("psy" + "copg").connect(host={host!r}, user="postgres", autocommit=True)
+
+    def only_imported():
+        import psycopg
+        return 0
+
+    def query():
+        with connect() as connection:
+            return connection.execute("select x from numbers").fetchone()[0]
+
+    def after_closing():
+        return 0
+
+    def keep():
+        sys.shared = connect()
+
+    def over_open_connection():
+        return vars(sys)["shared"].execute("select x from numbers").fetchone()[0]
+
+    CALLS = [only_imported, query, after_closing, keep, over_open_connection]
+"""
+
+
+def test_a_database_driver_that_connects_in_compiled_code_is_a_server(desk):
+    with postgres() as (host, database):
+        database.execute("create table numbers as select 1 as x")
+        runs = Runs(desk, DATABASE.format(host=host))
+        runs.compute()
+        database.execute("update numbers set x = 2")
+        assert runs.compute() == ["query", "keep", "over_open_connection"]
+        assert runs.values["query"] == runs.values["over_open_connection"] == 2
+
+
+@pytest.mark.long
+def test_the_files_that_polars_and_pyarrow_open_without_python_code_count(desk):
+    source = """
+        import polars, pyarrow
+
+        def in_sql(): return polars.sql("select x from read_csv('numbers.csv')").collect().item()
+        def mapped(): return int(pyarrow.memory_map("numbers.csv").read().split()[1])
+        def opened(): return int(pyarrow.OSFile("numbers.csv").read().split()[1])
+
+        CALLS = [in_sql, mapped, opened]
+    """
+    desk.write("numbers.csv", "x\n1\n")
+    runs = Runs(desk, source)
+    runs.compute()
+    assert runs.compute() == ["in_sql"]
+    desk.write("numbers.csv", "x\n2\n")
+    runs.compute()
+    assert runs.values == {"in_sql": 2, "mapped": 2, "opened": 2}
+
+
+def test_an_idle_import_and_a_child_that_has_exited_leave_other_calls_checked(desk):
+    source = """
+        import os, sqlite3
+
+        def only_imported():
+            return sqlite3.sqlite_version
+
+        def leave_child():
+            if not (pid := os.fork()):
+                os._exit(0)
+            os.waitid(os.P_PID, pid, os.WEXITED | os.WNOWAIT)
+
+        def afterwards():
+            return 0
+
+        CALLS = [only_imported, leave_child, afterwards]
+    """
+    runs = Runs(desk, source)
+    runs.compute()
+    assert runs.compute() == ["leave_child"]
 
 
 DATES = """
