@@ -12,8 +12,9 @@
 | `user_calls` | shows the observer the calls without an audit event, such as those that read the date |
 | `children`, `connections`, `open_outputs` | keep track of the processes, sockets and outputs that outlast a call |
 | `commands` | finds the files and variables that a subprocess may use |
+| `command_imports` | finds the user's modules that a subprocess may import |
 | `command_files` | builds the record of a command of `job run --resume`, which no observer sees |
-| `command_search`, `shell_words` | find the paths that such a command and its scripts name |
+| `command_search`, `shell_words`, `computed_names` | find the paths that such a command and its scripts name |
 | `command_directories`, `trees` | describe the directories among these paths |
 | `footprint` | collects the notes of one call |
 | `objects` | searches the user's objects for paths and libraries, and notices when they change |

@@ -82,6 +82,9 @@ class CommandFiles:
         if self._is_own(directory):
             paths.append(directory)
         self._before = {path: status_of(path) for path in [*paths, *settings.declared_paths]}
+        # A guess without the command's own terms may name the file of another command.
+        guesses = (path for path in self._named.guesses if self._is_own(path) or not self._own_terms)
+        self._guessed = {path: status_of(path) for path in guesses if path not in self._before}
         self._tails: dict[str, State] = {}
         self._directories: dict[str, NamedDirectory] = {}
         for path, status in self._before.items():
@@ -101,6 +104,7 @@ class CommandFiles:
                 self._directories[path] = NamedDirectory(path, self._is_shared(path), is_new=True)
         for directory in self._directories.values():
             inputs |= self._describe_directory(directory)
+        inputs |= self._describe_guessed_outputs()
 
         # A pattern whose matches have changed meanwhile stands for outputs.
         inputs |= {(LISTED, name): state for name, state in self._listings.items() if state_of(LISTED, name) == state}
@@ -129,6 +133,16 @@ class CommandFiles:
         is_exclusive = self._is_own(path) or (before is not None and not self._own_terms)
         kind = WRITTEN if is_exclusive else UPDATED
         return {(kind, path): state_of_output(kind, path)}
+
+    def _describe_guessed_outputs(self) -> Inputs:
+        """Return the entries of the record for the guessed names under which a file has been written."""
+        inputs: Inputs = {}
+        for path, before in self._guessed.items():
+            after = status_of(path)
+            is_written = _is_file(after) and (before is None or stamp_in(before) != stamp_in(after))
+            if is_written and is_data(path, self._directory):
+                inputs |= self._describe_file(path, before, after)
+        return inputs
 
     def _has_only_grown(self, path: str, before: os.stat_result | None, after: os.stat_result) -> bool:
         if before is None or path not in self._tails:

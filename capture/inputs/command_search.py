@@ -4,16 +4,20 @@ import glob
 import os
 import re
 from collections.abc import Iterable, Iterator, Mapping
-from functools import lru_cache
+from functools import cache, lru_cache
 from typing import Final
 
+from ...sources.modules import own_path
 from .commands import CommandSearch, is_shell_script
+from .computed_names import UNKNOWN_PART, find_computed_names, guess_names
 from .record import IN_LIBRARY_PATH, IN_PATH
 from .shell_words import Word, list_words
 
 _SHELL: Final = re.compile(r"(.*/)?(ba|da|k|z)?sh")
 _INTERPRETER: Final = re.compile(rf"{_SHELL.pattern}|(.*/)?(python[\d.]*|Rscript|julia|perl|ruby|node)")
 _QUOTED_PATH: Final = re.compile(r"""["']([\w.*/-]*(?:\.[A-Za-z]\w*|\w/[\w.*/-]*))["']""")
+
+_list_own_path = cache(own_path)  # This has the projects that are installed as editable.
 
 
 class NamedPaths:
@@ -24,10 +28,12 @@ class NamedPaths:
         self.redirections: dict[str, str] = {}  # the `>` or `>>` with which a shell writes to a path
         self.patterns: set[str] = set()  # the glob patterns that match something
         self.code = {program}  # the paths that are run, and that therefore cannot be outputs
+        self._computed_names: set[str] = set()
         self._directory = directory
         self._variables = variables
 
-        search = CommandSearch(argv, directory)
+        python_path = map(self._resolve, filter(None, variables.get("PYTHONPATH", "").split(os.pathsep)))
+        search = CommandSearch(argv, directory, [*python_path, *_list_own_path()])
         inline_scripts = [*_find_inline_scripts(argv)]
         search.add_command_line([script for script, _ in inline_scripts])
         if program not in map(self._resolve, search.paths):  # The command may have a PATH of its own.
@@ -46,12 +52,18 @@ class NamedPaths:
         for path, text in search.scripts.items():
             self._add_script(path, text, argv)
 
+        # The items of a list are usually the last arguments, so these are tried first.
+        values = [variables.get("PENSTOCK_JOB_INDEX", ""), *reversed(argv[1:])]
+        self.guesses = {*map(self._resolve, guess_names(self._computed_names, values))}  # These may be outputs.
+
+        self.code.update(map(self._resolve, search.modules.paths))
         if _INTERPRETER.fullmatch(argv[0]) and argv[1:]:
             self.code.add(self._resolve(argv[1]))
 
     def _add_script(self, path: str, text: str, argv: list[str]) -> None:
         if not is_shell_script(path, text):
             self._add(_find_quoted_paths(text))
+            self._computed_names.update(find_computed_names(text))
             return
 
         # The script's arguments are known if it is itself one of the words.
@@ -62,6 +74,10 @@ class NamedPaths:
 
     def _add(self, words: Iterable[Word]) -> None:
         for word in words:
+            if UNKNOWN_PART in word.text:
+                self._computed_names.add(word.text)
+                continue
+
             path = self._resolve(word.text)
             self.paths[path] = None
             if word.redirection and self.redirections.get(path) != ">":

@@ -10,6 +10,7 @@ from functools import lru_cache
 from itertools import pairwise
 from typing import Any, Final, NamedTuple
 
+from .command_imports import ModuleSearch
 from .origins import is_data
 from .record import IN_LIBRARY_PATH, IN_PATH, JOB_SIZE, Stamp, find_library_file, stamp_in
 
@@ -26,7 +27,6 @@ _UNSIZED_LAUNCHER: Final = re.compile(
     r"(?![^;&|\n]*(?<!\S)(?:-np?[\s\d]|--(?:np?|ntasks)[\s=]|--version))"
 )
 _SHELL_WORD: Final = re.compile(r"""'[^']*'|"[^"]*"|[^\s=<>|;&()'"]+""")
-_IMPORT: Final = re.compile(r"^\s*(?:from|import)\s+([\w.]+)", re.MULTILINE)
 _VARIABLE: Final = re.compile(r"""\$\{?([A-Z]\w+)|(?:environ|environ\.get|getenv|ENV)\s*[(\[{]\s*["'](\w+)""")
 _ORIGIN: Final = re.compile(r"\$\{?ORIGIN\}?")
 # A program has the names of its source files for debuggers, of its logs, and of files that describe the machine.
@@ -71,13 +71,17 @@ def find_command_inputs(event: str, event_args: tuple[Any, ...]) -> tuple[list[s
 
 
 class CommandSearch:
-    """Collects what one command may use. `directory` is its working directory, or "" for that of this process."""
+    """Collects what one command may use. `directory` is its working directory, or "" for that of this process.
 
-    def __init__(self, argv: list[str], directory: str) -> None:
+    `module_path` has further directories from which its Python code may import.
+    """
+
+    def __init__(self, argv: list[str], directory: str, module_path: Sequence[str] = ()) -> None:
         self.paths: list[str] = []  # the paths that the command, its scripts and its programs name
         self.tested_paths: list[str] = []  # the paths at which a new library would take effect
         self.variables: set[str] = set()
         self.scripts: dict[str, str] = {}  # the texts of the user's scripts, by path
+        self.modules = ModuleSearch(module_path)
         self._argv = argv
         self._directory = directory
         self._directories = [directory]  # all directories at which a relative path may start
@@ -95,9 +99,9 @@ class CommandSearch:
             directory = os.path.join(self._directories[-1], target)
             self._directories.append(directory)
             self.paths += filter(os.path.isfile, (os.path.join(directory, word) for word in words))
-        for module in _words_after("-m", words):
-            stem = module.replace(".", "/")
-            self.paths += [os.path.join(self._directory, stem + ending) for ending in (".py", "/__main__.py")]
+        imports = [f"import {module}.__main__" for module in _words_after("-m", words)]
+        for code in [*imports, *_words_after("-c", self._argv), *_words_after("-c", words)]:
+            self.paths += self.modules.follow(os.fsencode(code), "", self._directories)
 
         self._programs = _find_programs("\n".join([" ".join(words), *shell_commands]))
         self.paths += self._programs.values()
@@ -119,6 +123,8 @@ class CommandSearch:
                 self._programs |= _find_programs(text)
 
             referenced = [*_find_files(text, [self._directory, script_directory]), *self._programs.values()]
+            if script_path not in self.modules.paths:
+                referenced += self.modules.follow(os.fsencode(text), script_path, self._directories)
             new_paths = [path for path in referenced if path not in seen]
             self.paths += new_paths
             seen.update(new_paths)
@@ -265,9 +271,8 @@ def _read_script(name: str) -> str:
 
 
 def _find_files(text: str, directories: Sequence[str]) -> list[str]:
-    """Return the existing files that a script names or imports."""
+    """Return the existing files that a script names."""
     text = re.sub(r"(?m)^[ \t]*#+ .*", "", text)  # A comment may name a file as an example.
-    modules = (name.replace(".", "/") + ending for name in _IMPORT.findall(text) for ending in (".py", "/__init__.py"))
-    candidates = dict.fromkeys([*re.findall(r"[\w./-]*[./][A-Za-z][\w./-]*", text), *modules])
+    candidates = dict.fromkeys(re.findall(r"[\w./-]*[./][A-Za-z][\w./-]*", text))
     paths = dict.fromkeys(os.path.join(directory, candidate) for candidate in candidates for directory in directories)
     return [*filter(os.path.isfile, paths)]

@@ -24,7 +24,20 @@ FILES = {
     "out/.keep": "",
     "steps.sh": 'LOG=errors.log\n# cat reference.fa\ncase $1 in *.txt) ;; esac\nsort "$1.txt" >"out/$1" 2>>"$LOG"\n',
     "model.py": 'import sys\nopen("run.log", "a").write(open("reference.fa").read() + sys.argv[1])\n',
+    "sim.py": "import sys, constants as c, physics.heat\nfrom physics import flow\n",
+    "constants.py": "import os, units\n",
+    "units.py": "",
+    "physics/__init__.py": "",
+    "physics/heat.py": "",
+    "physics/flow.py": "from . import (\n    mesh,\n)\nfrom .solvers.direct import *\n",
+    "physics/mesh.py": "",
+    "physics/limits.py": "",
+    "physics/plots.py": 'open("reference.fa")\n',
+    "physics/solvers/direct.py": "from .. import limits\n",
+    "write.py": 'import sys\nopen(f"out/{sys.argv[1]}.csv", "w").close()\nopen(sys.argv[1] + ".log", "w").close()\n',
+    "grid.py": 'import sys\nopen("out/{1}_{0}.csv".format(*sys.argv[1:]), "w").close()\n',
 }
+PYTHON = f"{sys.executable} -S"
 
 
 @pytest.fixture(autouse=True)
@@ -74,8 +87,13 @@ def everything(name):
         ("sh steps.sh {}", "echo failed >>errors.log; echo >reference.fa; echo >new.txt", {}),
         ("sh steps.sh {}", "echo >jan.txt; rm out/feb", {"jan": "jan.txt", "feb": "out/feb"}),
         ("sh steps.sh {}", "echo >>steps.sh", everything("steps.sh")),
-        (f"{sys.executable} -S model.py {{}}", "echo failed >>run.log", {}),
-        (f"{sys.executable} -S model.py {{}}", "echo >reference.fa", everything("reference.fa")),
+        (f"{PYTHON} model.py {{}}", "echo failed >>run.log", {}),
+        (f"{PYTHON} model.py {{}}", "echo >reference.fa", everything("reference.fa")),
+        ("""sh -c 'cp "$1" "${1%.txt}.out"' sh {}.txt""", "rm feb.out", {"feb": "feb.out"}),
+        ("""sh -c 'cp "$1" "${1%.txt}"' sh {}.txt""", "rm feb", {"feb": "feb"}),
+        ("""sh -c 'cp $1 "out/$(basename "$1" .txt).csv"' sh ./{}.txt""", "rm out/feb.csv", {"feb": "out/feb.csv"}),
+        ("""sh -c 'to=$(echo out); cat "$1" reference.fa >$to/x' sh {}.txt""", "echo >jan.txt", {"jan": "jan.txt"}),
+        (f"{PYTHON} write.py {{}}", "rm out/jan.csv mar.log", {"jan": "out/jan.csv", "mar": "mar.log"}),
         ("ls . data {}.txt", "echo >other", {}),
         ("ls . data {}.txt", "echo 22 >data/a.csv", everything("data")),
         ("cp {}.txt out", "echo >out/other", {}),
@@ -90,6 +108,47 @@ def test_only_the_commands_concerned_run_again(template, change, expected):
     assert list_outdated(records) == {}
     subprocess.run(change, shell=True, check=True)
     assert list_outdated(records) == expected
+
+
+@pytest.mark.parametrize(
+    ("arguments", "expected"),
+    [
+        ("sim.py", "sim constants units heat"),
+        ("-m sim", "sim constants units heat"),
+        ("-m physics.flow", ""),
+        ("-c 'import sys, physics.flow'", ""),
+    ],
+)
+def test_a_command_runs_again_if_a_module_that_it_imports_has_changed(arguments, expected):
+    records = [start(f"{PYTHON} {arguments} {{}}", "jan").make_record()]
+    noticed = set()
+    for name, text in FILES.items():
+        Path(name).write_text(f"{text}\n")
+        if list_outdated(records):
+            noticed.add(Path(name).stem)
+        Path(name).write_text(text)
+    assert noticed == {"__init__", "flow", "mesh", "direct", "limits", *expected.split()}
+
+
+def test_a_module_is_found_through_pythonpath(monkeypatch):
+    monkeypatch.setenv("PYTHONPATH", "physics")
+    records = [start(f"{PYTHON} -c 'import heat' {{}}", "jan").make_record()]
+    Path("physics/heat.py").write_text("KELVIN = 1")
+    assert list_outdated(records) == {"jan": "physics/heat.py"}
+
+
+def test_a_module_that_is_edited_during_its_command_is_no_output():
+    files = start(f"{PYTHON} sim.py {{}}", "jan")
+    Path("units.py").write_text("METRE = 1")
+    assert list_outdated([files.make_record()]) == {"jan": "units.py"}
+
+
+def test_the_computed_outputs_of_a_grid_are_not_confused():
+    items = "a a", "a b", "b a", "b b"
+    records = [start(f"{PYTHON} grid.py {{}}", item, items).make_record() for item in items]
+    assert list_outdated(records, items) == {}
+    Path("out/b_a.csv").unlink()
+    assert list_outdated(records, items) == {"a b": "out/b_a.csv"}
 
 
 def test_the_half_written_file_of_another_command_is_no_output():
