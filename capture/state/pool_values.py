@@ -6,6 +6,7 @@ a string, a number or None.
 """
 
 import ast
+import random
 import sys
 from enum import Flag, auto
 from functools import lru_cache
@@ -30,10 +31,11 @@ class _Origin(Flag):
     SET = auto()  # the items of a set, in their order
     CHANCE = auto()  # the name of the program, or a position in a set
     PROCESS = auto()  # the process or the moment, such as a pid or the time
+    RANDOM = auto()
 
 
 _NO_ORIGIN: Final = _Origin(0)
-_VARYING: Final = _Origin.PROCESS | _Origin.POOL_VARIABLE | _Origin.CHANCE
+_VARYING: Final = _Origin.PROCESS | _Origin.POOL_VARIABLE | _Origin.CHANCE | _Origin.RANDOM
 
 
 class VaryingCode:
@@ -55,6 +57,11 @@ def is_varying_call(node: ast.AST) -> bool:
         case ast.Call(func=ast.Name(id=name) | ast.Attribute(attr=name)):
             return bool(PROCESS_FUNCTIONS.fullmatch(name) or MOMENT_FUNCTIONS.fullmatch(name))
     return False
+
+
+def comes_from_variable(key: Key) -> bool:
+    """Return whether the definition of a global reads an environment variable that the pool does not set."""
+    return _Origin.OTHER_VARIABLE in _trace_origins().get(key[:2], _NO_ORIGIN)
 
 
 def is_pool_value(key: Key) -> bool:
@@ -143,6 +150,8 @@ def _find_origin(module: str, code: ast.AST, origins: dict[Key, _Origin]) -> _Or
     origin = _find_variable_origin(nodes)
     if any(map(is_varying_call, nodes)):
         origin |= _Origin.PROCESS
+    if any(_is_draw(module, node) for node in nodes):
+        origin |= _Origin.RANDOM
     for node in nodes:
         match node:
             case ast.Set() | ast.SetComp() | ast.Call(func=ast.Name(id="set" | "frozenset")):
@@ -158,6 +167,14 @@ def _find_origin(module: str, code: ast.AST, origins: dict[Key, _Origin]) -> _Or
     if any(isinstance(node, ast.Name) and node.id == "sorted" for node in nodes):
         origin &= ~_Origin.SET
     return origin
+
+
+def _is_draw(module: str, node: ast.AST) -> bool:
+    """Return whether a node calls a function of a module for random numbers."""
+    if not isinstance(node, ast.Call) or not (names := split_dotted_name(node.func)):
+        return False
+    is_of_generator = len(names) == 1 and isinstance(value_at((module, *names, "__self__")), random.Random)
+    return is_of_generator or not {"random", "secrets"}.isdisjoint(names)
 
 
 def _find_variable_origin(nodes: list[ast.AST]) -> _Origin:

@@ -47,7 +47,7 @@ from ..objects.contents import (
     key_by_name,
 )
 
-_ANY_ATTRIBUTE: Final = frozenset({"getattr", "vars", "__dict__", "attrgetter", "methodcaller", "getmembers", "asdict"})
+ANY_ATTRIBUTE: Final = frozenset({"getattr", "vars", "__dict__", "attrgetter", "methodcaller", "getmembers", "asdict"})
 _ANY_GLOBAL: Final = frozenset({"globals", "eval", "exec", "query"})
 _ANY_MODULE: Final = frozenset({"import_module", "__import__", "resolve_name"})
 _UNPICKLERS: Final = frozenset({"pickle", "cloudpickle", "dill", "joblib", "torch"})
@@ -257,7 +257,7 @@ class Reach:
         keys: list[Any] = []
         for module in sorted(self._module_objects):
             names = attributes_of(sys.modules.get(module)).keys() | assignments_in(module).names
-            may_read_any = self.names & _ANY_ATTRIBUTE or module in self._whole_modules
+            may_read_any = self.names & ANY_ATTRIBUTE or module in self._whole_modules
             if not may_read_any:
                 names &= {*self.names, "__getattr__"}
             # Skip special names, except `__getattr__`, which can provide any attribute of its module.

@@ -10,6 +10,7 @@ for a part that cannot be pickled, such as a lock. `setup` is the shell commands
 and the variable OF_SETUP has the digests of the environment variables that they have set.
 """
 
+import ast
 import os
 import pickle
 import re
@@ -482,7 +483,7 @@ class Receiver:
         if is_library and not is_assigned:
             self._keep_as_orphan(key, local, copy)
             return
-        setattr(owner, key[-1], copy)
+        _assign(owner, key[-1], copy)
         if is_home:
             self._replaced[key] = local  # `_take_pending_values` redirects the references to this old object.
 
@@ -537,6 +538,14 @@ class Receiver:
                 result(function)
         elif Contents(key, value_at(key, fills_caches=True), {}).result != digest:  # The script assigns another value.
             self._set_value(_Value(key, digest, location), is_assigned=True)
+
+
+def _assign(owner: Any, step: str, value: Any) -> None:
+    """Set the attribute or the item that the last step of a key names."""
+    if step.startswith("["):
+        owner[ast.literal_eval(step)[0]] = value
+    else:
+        setattr(owner, step, value)
 
 
 def _is_call_of_django(change: _Change) -> bool:

@@ -50,10 +50,10 @@ from ..objects.digests import combine_digests
 from .comparing import SHORT_DIGEST_BYTES, Demand, format_key, make_demand
 from .libraries import CALL, SETTING, VALUE, Change, is_covered, list_changes
 from .ranks import find_rank_keys, find_script_changes, is_of_rank, surroundings_of_ranks
-from .reach import Reach, assignments_in, reach_of, uses_of
+from .reach import ANY_ATTRIBUTE, Reach, assignments_in, reach_of, uses_of
 from .seeds import digest_of_generators, may_seed_own_generators, seeds_of_program
 from .settings import NOT_REPEATED, SETTINGS, current_settings
-from .steady_parts import find_steady_parts, varies
+from .steady_parts import find_steady_parts, is_filled_later, is_replaceable, may_have_changed, varies
 
 # A full search is repeated for this many calls after each new function and after each change that only such a search
 # has found. Later it is repeated only after `SEARCH_PAUSE_FACTOR` times its own duration.
@@ -187,7 +187,7 @@ class StateSender:
             label = f"the value of {'.'.join(key[1:])} in {key[0]}"
             if not varies(key):
                 parts[label] = contents.result
-            elif steady_parts := _read_steady_parts([key], reach, _find_assigned_keys()):
+            elif steady_parts := _read_values(_list_steady_parts(key, reach, _find_assigned_keys()), reach):
                 parts[label] = combine_digests("steady", [part.result for part in steady_parts.values()])
 
         # Add the code that can affect a call although no function names it: plugins and subclasses.
@@ -331,7 +331,7 @@ class StateSender:
         """
         self._warn_of_command_line(reach)
 
-        values = _read_steady_parts(_list_unwritten_keys(reach), reach, assigned)
+        values = _read_values(_list_compared_parts(_list_unwritten_keys(reach), reach, assigned), reach)
         description = self._describe_comparison(values, reach, assigned)
         change_digests, change_demands = self._digest_changes(reach)
         description["digests"] += change_digests
@@ -339,30 +339,25 @@ class StateSender:
         return description if description["digests"] else {}
 
     def _describe_unsent(self, reach: Reach, assigned: set[Key]) -> dict[str, Any]:
-        """Return what a worker compares in place of the values that it keeps, although it takes all others.
+        """Return what a shared pool compares in place of the values that it keeps, although it takes all others.
 
         The item "needed" names the parts that the calls depend on. The others are compared before the worker replaces
         them with the program's values, because a later call may reach a value that was derived from them.
         """
         reached_keys = [key for key in _list_unwritten_keys(reach) if _stays_in_worker(key, assigned)]
-        needed = _read_steady_parts(reached_keys, reach, assigned)
+        needed = [
+            part
+            for key in reached_keys
+            for part in _list_compared_parts([key], reach, assigned)
+            if part not in _list_sent_parts(key)
+        ]
 
-        sent_globals = {key[:2] for key in reach.values if not _stays_in_worker(key, assigned)}
         all_keys = [(module, name) for module in reach.modules for name in sorted(assignments_in(module).of_process)]
-        replaced = [part for key in all_keys for part in sorted(find_steady_parts(key)) if part[:2] in sent_globals]
-        parts = _read_values(replaced, reach) | needed
-
-        # The script's changes to a global come too late for the values that the module has derived from it.
-        script_keys = {*assigned, *(key[:2] for key, _ in setter_calls())}
-        compared = {
-            part: contents
-            for part, contents in parts.items()
-            if part[:2] in reached_keys or not any(key[: len(part)] == part[: len(key)] for key in script_keys)
-        }
-        if not compared:
+        inputs = [part for key in all_keys for part in sorted(find_steady_parts(key)) if part[:2] != key]
+        replaced = [part for part in inputs if part[:2] in reach.values and _is_as_imported(part, assigned)]
+        if not (compared := _read_values(replaced + needed, reach)):
             return {}
-        needed_names = [format_key(part) for part in needed if part in compared]
-        return self._describe_comparison(compared, reach, assigned) | {"needed": needed_names}
+        return self._describe_comparison(compared, reach, assigned) | {"needed": [*map(format_key, needed)]}
 
     def _describe_comparison(self, values: dict[Key, Contents], reach: Reach, assigned: set[Key]) -> dict[str, Any]:
         """Return the description from which a `Comparison` learns about these values of the user's."""
@@ -422,6 +417,8 @@ class StateSender:
         self._demands = {}
         for key, contents in values.items():
             is_set = _has_part_in(key, script_keys)
+            if key not in reach.values and not is_set and _may_be_harmless(key, reach):
+                continue
             version = key, contents.result, is_set
             self._demands[version] = old_demands.get(version) or make_demand(key, contents, homes, is_set)
         return [(key, demand) for (key, _, _), demand in self._demands.items()]
@@ -443,7 +440,8 @@ class StateSender:
             "argv": [*map(str, sys.argv)],
             "reuses": self.reuses,
         }
-        if unsent := self._describe_unsent(reach, assigned):
+        # A private pool imports the program's own files in the program's environment.
+        if self._inherited is None and (unsent := self._describe_unsent(reach, assigned)):
             description["unsent"] = unsent
 
         # Calls that may be reused, and MPI ranks, do not get the script's seeds, so workers need to know about these.
@@ -464,14 +462,14 @@ class StateSender:
         `assigned` has the keys that the script assigns to, and `seeded_packages` the packages that it has given a seed.
         """
         values: list[list[Any]] = []
-        for key, contents in reach.values.items():
+        keys: list[Key] = []
+        for key in reach.values:
+            keys += _list_sent_parts(key) if _stays_in_worker(key, assigned) else [key]
+
+        for key, contents in _read_values(keys, reach).items():
             process_objects = contents.process_objects.values()  # the parts that cannot travel, such as open files
-
-            if _stays_in_worker(key, assigned):
-                continue
-
             is_seeded = key[0].partition(".")[0] in seeded_packages and any(map(is_generator, process_objects))
-            is_cache = key[-1] in reach.written  # The calls write to the value too.
+            is_cache = _find_last_name(key) in reach.written  # The calls write to the value too.
             is_replaced = key in assigned and is_own_module(key[0])
             version = b""  # A new version makes the worker take the value again, even if its digest is the same.
             if _has_part_in(key, assigned) and not is_cache:
@@ -605,24 +603,57 @@ def _find_assigned_keys() -> set[Key]:
     return keys
 
 
-def _read_steady_parts(keys: list[Key], reach: Reach, assigned: set[Key]) -> dict[Key, Contents]:
-    """Return these reached values by their keys, but only the steady parts of those that vary between processes.
+def _list_steady_parts(key: Key, reach: Reach, assigned: set[Key]) -> list[Key]:
+    """Return the key of a reached value, or only those of its steady parts if it varies between processes.
 
     Whatever the script has `assigned` is steady. A further global that the calls write is left out.
     """
-    part_keys: list[Key] = []
-    for key in keys:
-        steady_keys = find_steady_parts(key)
-        if key in assigned or key in steady_keys:
-            part_keys.append(key)
-        else:
-            part_keys += sorted(part for part in steady_keys if part[:2] == key or part[1] not in reach.written)
-            part_keys += sorted(part for part in assigned if part[:2] == key and CALLED not in part)
-    return _read_values(part_keys, reach)
+    steady_keys = find_steady_parts(key)
+    if key in assigned or key in steady_keys:
+        return [key]
+    unwritten = sorted(part for part in steady_keys if part[:2] == key or part[1] not in reach.written)
+    return unwritten + sorted(part for part in assigned if part[:2] == key and CALLED not in part)
+
+
+def _list_compared_parts(keys: list[Key], reach: Reach, assigned: set[Key]) -> list[Key]:
+    """Return the steady parts of these values, without the inputs that may have changed since the import."""
+    return [
+        part
+        for key in keys
+        for part in _list_steady_parts(key, reach, assigned)
+        if part[:2] == key[:2] or _is_as_imported(part, assigned)
+    ]
+
+
+def _is_as_imported(input_key: Key, assigned: set[Key]) -> bool:
+    """Return whether nothing visibly changes a global from which a module has derived a varying value."""
+    script_keys = {*assigned, *(key[:2] for key, _ in setter_calls())}
+    is_set = any(key[: len(input_key)] == input_key[: len(key)] for key in script_keys)
+    return not is_set and not may_have_changed(input_key)
+
+
+def _may_be_harmless(part: Key, reach: Reach) -> bool:
+    """Return whether a steady part only collects items, or is an attribute beside those that the calls name."""
+    if len(part) <= 2:
+        return False
+    attributes = getattr(value_at(part[:-1]), "__dict__", {})
+    is_unnamed = part[-1] in attributes and part[-1] not in reach.names and not reach.names.isdisjoint(attributes)
+    return (is_unnamed and not reach.names & ANY_ATTRIBUTE) or is_filled_later(part)
+
+
+def _list_sent_parts(key: Key) -> list[Key]:
+    """Return the parts that a worker takes from the program, although it keeps its own version of this global."""
+    parts = sorted(part for part in find_steady_parts(key) if part[:2] == key and is_replaceable(part))
+    return [] if parts and find_rank_keys([key]) else parts
+
+
+def _find_last_name(key: Key) -> str:
+    """Return the last step of a key that is not an item."""
+    return [step for step in key if not step.startswith("[")][-1]
 
 
 def _read_values(keys: list[Key], reach: Reach) -> dict[Key, Contents]:
-    homes = homes_in(reach.modules) if keys else {}
+    homes = homes_in(reach.modules) if any(key not in reach.values for key in keys) else {}
     return {key: reach.values.get(key) or Contents(key, value_at(key), homes) for key in keys}
 
 

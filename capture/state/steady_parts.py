@@ -3,26 +3,31 @@
 The *steady parts* of such a global are the expressions in its definition that do not vary. Each counts where its value
 can be found again: as an item, as the attribute that is named like its parameter, or else through the globals that it
 reads. So `{"started": time.time(), "rate": 2 * RATE}` counts by its item "rate", and `time.time() + LIMIT` by `LIMIT`.
+Such globals are its *inputs*.
 
 A *key* is a tuple of a module's name and the attributes or items that lead to a value.
 """
 
 import ast
+import collections
 import inspect
 import sys
 from collections.abc import Collection, Iterator, Mapping
 from functools import lru_cache
 from itertools import takewhile
-from types import ModuleType
+from types import FunctionType, ModuleType, SimpleNamespace
+from typing import Final
 
-from ...sources.modules import attributes_of
-from ..code.keys import CALLED, MISSING, Key, value_at
+from ...sources.modules import attributes_of, find_user_modules
+from ..code.keys import CALLED, MISSING, Key, has_identity, value_at
 from ..code.script import pairs_in, split_dotted_name, top_level
 from ..objects.contents import holds_data, is_own_module
-from .pool_values import VaryingCode, is_varying_call, parse_module
-from .reach import assignments_in
+from .pool_values import VaryingCode, comes_from_variable, is_varying_call, parse_module
+from .reach import assignments_in, uses_of
 
 type _Definition = tuple[Key, ast.expr]  # an expression, after the key of its value
+
+_CONTAINER_NAMES: Final = frozenset({"collections", *collections.__all__, "list", "dict", "set", "int", "float"})
 
 
 def varies(key: Key) -> bool:
@@ -33,11 +38,60 @@ def varies(key: Key) -> bool:
 
 def find_steady_parts(key: Key) -> frozenset[Key]:
     """Return the keys of the steady parts of a value. If nothing in it varies, that is only its own key."""
-    module = sys.modules[key[0]]
-    identity = id(module), id(attributes_of(module).get("__spec__"))
+    identity = _identify(key[0])
     if varies(key) or key[1] in _find_partly_varying(key[0], *identity):
         return _search(key[:2], *identity)
     return frozenset([key])
+
+
+def is_replaceable(part: Key) -> bool:
+    """Return whether a part can be assigned, and its object has derived nothing from it."""
+    if len(part) <= 2 or value_at(part) is MISSING:
+        return False
+    classes = [type(value_at(part[:length])) for length in range(2, len(part))]
+    return all(cls in (dict, SimpleNamespace) or _is_plain_dataclass(cls) for cls in classes)
+
+
+def _is_plain_dataclass(cls: type) -> bool:
+    parameters = getattr(cls, "__dataclass_params__", None)
+    return parameters is not None and parameters.init and not parameters.frozen and not hasattr(cls, "__post_init__")
+
+
+def is_filled_later(part: Key) -> bool:
+    """Return whether a part is a container that starts with the same items in each process, as `laps=[]` does."""
+    definitions = [*_list_definitions(part[0])]
+    for length in range(2, len(part)):
+        definitions += [item for key, value in definitions if key == part[:length] for item in _split(key, value)]
+    expressions = [value for key, value in definitions if key == part]
+    names = {node.id for value in expressions for node in ast.walk(value) if isinstance(node, ast.Name)}
+    return bool(expressions) and names <= _CONTAINER_NAMES and has_identity(value_at(part))
+
+
+def may_have_changed(input_key: Key) -> bool:
+    """Return whether a difference in an input may have arisen after its module has derived another value from it."""
+    is_mutable = len(input_key) > 2 or has_identity(value_at(input_key))
+    if is_mutable and not _comes_from_variable(input_key[:2], *_identify(input_key[0])):
+        return True
+    return any(input_key[1] in _find_written(module, *_identify(module)) for module in find_user_modules())
+
+
+def _identify(module: str) -> tuple[int, int]:
+    """Return numbers that change when a module is replaced or reloaded."""
+    return id(sys.modules[module]), id(attributes_of(sys.modules[module]).get("__spec__"))
+
+
+@lru_cache(maxsize=10_000)
+def _comes_from_variable(key: Key, *identity: int) -> bool:
+    return comes_from_variable(key)
+
+
+@lru_cache(maxsize=10_000)
+def _find_written(module: str, *identity: int) -> frozenset[str]:
+    """Return the globals and attributes that the functions and methods of a module assign to or change."""
+    values = [*attributes_of(sys.modules[module]).values()]
+    values += [method for value in values if issubclass(type(value), type) for method in vars(value).values()]
+    functions = [value for value in values if type(value) is FunctionType and value.__module__ == module]
+    return frozenset(name for function in functions for name in uses_of(function.__code__).written)
 
 
 @lru_cache(maxsize=10_000)
@@ -110,8 +164,34 @@ def _split(key: Key, expression: ast.expr) -> list[_Definition]:
             parts = dict(zip(parameters, takewhile(_is_one_item, arguments), strict=False))
             parts |= {keyword.arg: keyword.value for keyword in keywords if keyword.arg}
             if not isinstance(value, Mapping):
-                return [((*key, str(name)), part) for name, part in parts.items()]
+                mixed = _find_mixed_attributes(type(value))
+                return [((*key, str(name)), part) for name, part in parts.items() if name not in mixed]
     return [((*key, repr([name])), part) for name, part in parts.items()]
+
+
+def _find_mixed_attributes(cls: type) -> set[str]:
+    """Return the attributes that a constructor computes from more than the parameter of their name."""
+    modules = {base.__module__ for base in cls.__mro__ if is_own_module(base.__module__)}
+    names = {base.__name__ for base in cls.__mro__}
+    classes = [node for module in modules for node in parse_module(module) if isinstance(node, ast.ClassDef)]
+    methods = [node for owner in classes if owner.name in names for node in owner.body]
+    return {
+        name
+        for method in methods
+        if isinstance(method, ast.FunctionDef) and method.name in ("__init__", "__post_init__")
+        for name in _list_mixed_in(method)
+    }
+
+
+def _list_mixed_in(constructor: ast.FunctionDef) -> Iterator[str]:
+    parameters = {node.arg for node in ast.walk(constructor.args) if isinstance(node, ast.arg)}
+    assignments = [node for node in ast.walk(constructor) if isinstance(node, ast.Assign)]
+    for target, value in (pair for node in assignments for pair in pairs_in(node.targets[0], node.value)):
+        if isinstance(target, ast.Attribute):
+            nodes = [*ast.walk(value)]
+            sources = {node.id for node in nodes if isinstance(node, ast.Name)} & parameters
+            if sources - {target.attr} or any(map(is_varying_call, nodes)):
+                yield target.attr
 
 
 def _is_one_item(node: ast.expr) -> bool:

@@ -22,7 +22,8 @@ def judge(tmp_path, monkeypatch):
     """Return a function that runs a module as a program and as a pool, and returns the verdict on its global `X`."""
     names = "compared_base", "compared"
     monkeypatch.setattr(comparing, "_matched", set())
-    for cached in reach._read_assignments, steady_parts._find_partly_varying, steady_parts._search:
+    caches = [value for value in vars(steady_parts).values() if hasattr(value, "cache_clear")]
+    for cached in reach._read_assignments, *caches:
         cached.cache_clear()  # A new module may get the id of an earlier one.
     monkeypatch.setattr(pool_values, "find_user_modules", lambda: {name: sys.modules[name] for name in names})
 

@@ -160,26 +160,98 @@ PER_PROCESS = """
 """
 
 
-@pytest.mark.parametrize("is_shared", [True, pytest.param(False, marks=pytest.mark.long)], ids=["shared", "local"])
-def test_a_worker_that_takes_the_state_refuses_another_setting_beside_its_pid(desk, is_shared):
+def test_a_pool_that_takes_the_state_refuses_only_a_setting_that_it_cannot_replace(desk):
     desk.write("config.py", PER_PROCESS)
-    executor = "penstock.Executor.local(max_workers=1)"
-    if is_shared:
-        desk.pool("--allow", "*")
-        executor = "penstock.Executor(queue=QUEUE, pickled=True, state=True)"
-    script = f"""
-        import os, config, penstock
+    desk.pool("--allow", "*")
+    script = """
+        import config, penstock
 
         config.PREFIX = "later"
-        os.environ.pop("RATE", None)
-        with {executor} as executor:
-            for function in config.has_own_log, config.rate, config.label, config.setting:
+        with penstock.Executor(queue=QUEUE, pickled=True, state=True) as executor:
+            for function in config.has_own_log, config.rate, config.setting, config.label:
                 future = executor.submit(function)
                 error = future.exception()
                 print(error.message.partition(" for ")[2].partition(" (")[0] if error else future.result())
     """
     done = desk.python(script)
     assert (done.stdout.splitlines(), done.stderr) == (["True", "1.0", "1.0", "1.0"], "")
+    assert desk.python(script, RATE="3").stdout.splitlines() == ["True", "3.0", "3.0", "config.RATE"]
 
-    *results, refusal = desk.python(script, RATE="3").stdout.splitlines()
-    assert (results, "config.SETTINGS.rate" in refusal) == (["True", "3.0", "config.RATE"], True)
+
+ORDINARY = """
+    import collections, dataclasses, os, platform, random, socket, tempfile, threading, time, uuid
+    from random import randrange
+    from types import SimpleNamespace
+
+    class Timer:
+        def __init__(self, started, laps): self.started, self.laps = started, laps
+        def lap(self, name): self.laps.append(name)
+
+    class Log:
+        def __init__(self, pid, name): self.pid, self.name = pid, f"{name}-{pid}"
+
+    @dataclasses.dataclass
+    class Options:
+        pid: int
+        rate: int
+
+    PATHS = {"cluster": "/scratch"}
+    SCRATCH = {"cluster": os.environ.get("SCRATCH")}
+    DATA = PATHS.get(platform.node(), "data"), SCRATCH.get(platform.node())
+    TIMER = Timer(time.perf_counter(), [])
+    LOG = Log(os.getpid(), "run")
+    RUN = SimpleNamespace(id=uuid.uuid4().hex, seed=random.randrange(10**9), other=randrange(10**9), rate=2)
+    MISC = SimpleNamespace(pid=os.getpid(), lock=threading.Lock(), columns=list({*"abc"}), verbose=False, rate=2)
+    SEED = random.randrange(10**9)
+    LABEL = f"{SEED}-{uuid.uuid4()}"
+    COUNTED = SimpleNamespace(host=socket.gethostname(), rate=1, counts=collections.Counter())
+    ITEMS = dict(pid=os.getpid(), rate=1)
+    OPTIONS = Options(os.getpid(), 1)
+
+    def prepare():
+        PATHS["laptop"] = SCRATCH["laptop"] = "x"
+        TIMER.lap("loaded")
+        MISC.verbose = True
+        COUNTED.rate = ITEMS["rate"] = OPTIONS.rate = 5
+
+    def data(): return DATA[0]
+    def lap(): return TIMER.lap("call")
+    def has_own_log(): return LOG.name == f"run-{os.getpid()}"
+    def rates(): return RUN.rate + MISC.rate
+    def has_label(): return bool(LABEL)
+    def has_own_pid(): return ITEMS["pid"] == OPTIONS.pid == os.getpid()
+    def settings():
+        COUNTED.counts["calls"] += 1
+        return COUNTED.rate, ITEMS["rate"], OPTIONS.rate, COUNTED.counts["calls"]
+"""
+
+
+@pytest.mark.parametrize(
+    ("allowed", "options"),
+    [("", ""), ("*", "pickled=True, state=True"), ("*", "pickled=True"), ("config", "")],
+    ids=["local", "state", "pickled", "by-name"],
+)
+def test_ordinary_values_beside_varying_ones_refuse_no_call(desk, allowed, options):
+    desk.write("config.py", ORDINARY)
+    executor = "Executor.local(max_workers=1)"
+    if allowed:
+        desk.pool("--allow", allowed)
+        executor = f"Executor(queue=QUEUE, {options})"
+    takes_state = not allowed or "state" in options
+
+    done = desk.python(f"""
+        import config, penstock
+
+        config.prepare()
+        with penstock.{executor} as executor:
+            functions = [config.data, config.lap, config.has_own_log, config.rates, config.has_label]
+            if {takes_state}:
+                functions += [config.has_own_pid, config.settings, config.settings]
+            for function in functions:
+                print(executor.submit(function).result())
+    """)
+    expected = ["data", "None", "True", "4", "True"]
+    if takes_state:
+        expected += ["True", "(5, 5, 5, 1)", "(5, 5, 5, 2)"]
+    assert done.stdout.splitlines() == expected
+    assert allowed or done.stderr == ""
