@@ -10,7 +10,9 @@ from typing import Final, NamedTuple
 # The value is then true. A false value only keeps a study from deleting the saved value INPUTS when the job is done.
 OTHER_CODE: Final = "penstock.other-code"
 SAVED_TYPES: Final = "penstock.types"  # The saved value that describes the types in a job's other saved values.
-INPUTS: Final = "penstock.inputs"  # The saved value with the record of the files and other inputs that a job has used.
+# The saved value with the record of the files and other inputs that a job has used. A small result of a command of
+# `job run --resume` has the record under this key instead.
+INPUTS: Final = "penstock.inputs"
 TESTING_WORKER: Final = "penstock-testing"  # The worker of `penstock.testing` compares fingerprints as a pool does.
 # The argument of `append` for the calls of a study. It says what becomes of the values that earlier jobs have saved.
 SAVED_VALUES: Final = "saved_values"

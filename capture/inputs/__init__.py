@@ -15,7 +15,7 @@
 | `command_imports` | finds the user's modules that a subprocess may import |
 | `command_files` | builds the record of a command of `job run --resume`, which no observer sees |
 | `command_search`, `shell_words`, `computed_names` | find the paths that such a command and its scripts name |
-| `command_directories`, `trees` | describe the directories among these paths |
+| `command_directories`, `trees` | describe the directories and glob patterns among these paths |
 | `footprint` | collects the notes of one call |
 | `objects` | searches the user's objects for paths and libraries, and notices when they change |
 | `libraries` | finds the distributions and the compiled code behind modules |

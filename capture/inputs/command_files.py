@@ -12,6 +12,7 @@ import socket
 import stat
 import sys
 import tempfile
+import time
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Final, NamedTuple, TypeGuard
@@ -25,7 +26,6 @@ from .record import (
     APPENDED,
     IN_LIBRARY_PATH,
     IN_PATH,
-    LISTED,
     READ,
     UNKNOWN,
     UPDATED,
@@ -72,11 +72,11 @@ class CommandFiles:
     def __init__(
         self, settings: RunSettings, argv: list[str], program: str, directory: str, variables: Mapping[str, str]
     ) -> None:
+        started_s = time.monotonic()
         self._project = settings.project
         self._directory = directory
         self._own_terms = list_terms([*argv, directory]).difference(settings.common_terms)
         self._named = NamedPaths(argv, program, directory, variables)
-        self._listings = {name: state_of(LISTED, name) for name in map(self._name_listing, self._named.patterns)}
 
         paths = [path for path in self._named.paths if is_data(path, directory)]
         if self._is_own(directory):
@@ -92,6 +92,7 @@ class CommandFiles:
                 self._tails[path] = _read_tail(path, status)
             elif _is_directory(status) and not self._is_too_general(path):
                 self._directories[path] = NamedDirectory(path, self._is_shared(path))
+        self._seconds = time.monotonic() - started_s
 
     def make_record(self) -> bytes:
         """Return the packed record, once the command has succeeded."""
@@ -105,9 +106,7 @@ class CommandFiles:
         for directory in self._directories.values():
             inputs |= self._describe_directory(directory)
         inputs |= self._describe_guessed_outputs()
-
-        # A pattern whose matches have changed meanwhile stands for outputs.
-        inputs |= {(LISTED, name): state for name, state in self._listings.items() if state_of(LISTED, name) == state}
+        inputs |= self._describe_patterns(inputs)
         inputs |= {(VARIABLE, name): (None, _digest_place(name)) for name in self._named.places}
 
         entries = [(kind, name, state) for (kind, name), state in inputs.items()]
@@ -144,6 +143,15 @@ class CommandFiles:
                 inputs |= self._describe_file(path, before, after)
         return inputs
 
+    def _describe_patterns(self, file_inputs: Inputs) -> Inputs:
+        """Return the entries of the record for the glob patterns, given those for the files that were examined."""
+        inputs: Inputs = {}
+        for pattern, paths in self._named.patterns.items():
+            inputs |= pattern.compare(paths, file_inputs, self._seconds)
+        for _, path in file_inputs:  # The command may have changed a file that an earlier one has only read.
+            inputs.pop((READ, path), None)
+        return inputs
+
     def _has_only_grown(self, path: str, before: os.stat_result | None, after: os.stat_result) -> bool:
         if before is None or path not in self._tails:
             return False
@@ -175,9 +183,6 @@ class CommandFiles:
         prefix = os.path.join(os.path.realpath(directory), "")
         general_directories = self._project, os.path.realpath(tempfile.gettempdir())
         return any(os.path.join(path, "").startswith(prefix) for path in general_directories)
-
-    def _name_listing(self, pattern: str) -> str:
-        return f"{self._directory}\0{pattern}"
 
 
 def _is_file(status: os.stat_result | None) -> TypeGuard[os.stat_result]:

@@ -1,6 +1,5 @@
 """Finds the paths that a command of `job run --resume` and its scripts name, including those that do not exist yet."""
 
-import glob
 import os
 import re
 from collections.abc import Iterable, Iterator, Mapping
@@ -8,6 +7,7 @@ from functools import cache, lru_cache
 from typing import Final
 
 from ...sources.modules import own_path
+from .command_directories import NamedPattern
 from .commands import CommandSearch, is_shell_script
 from .computed_names import UNKNOWN_PART, find_computed_names, guess_names
 from .record import IN_LIBRARY_PATH, IN_PATH
@@ -26,8 +26,9 @@ class NamedPaths:
     def __init__(self, argv: list[str], program: str, directory: str, variables: Mapping[str, str]) -> None:
         self.paths: dict[str, None] = {program: None}  # an ordered set
         self.redirections: dict[str, str] = {}  # the `>` or `>>` with which a shell writes to a path
-        self.patterns: set[str] = set()  # the glob patterns that match something
+        self.patterns: dict[NamedPattern, list[str]] = {}  # the glob patterns, with the paths of their matches
         self.code = {program}  # the paths that are run, and that therefore cannot be outputs
+        self._globs: set[str] = set()
         self._computed_names: set[str] = set()
         self._directory = directory
         self._variables = variables
@@ -51,6 +52,10 @@ class NamedPaths:
             self._add(list_words(script, arguments, variables))
         for path, text in search.scripts.items():
             self._add_script(path, text, argv)
+
+        for pattern in (NamedPattern(text, directory) for text in sorted(self._globs)):
+            self.patterns[pattern] = [*map(self._resolve, pattern.matches)]
+            self.paths |= dict.fromkeys(self.patterns[pattern])
 
         # The items of a list are usually the last arguments, so these are tried first.
         values = [variables.get("PENSTOCK_JOB_INDEX", ""), *reversed(argv[1:])]
@@ -82,9 +87,8 @@ class NamedPaths:
             self.paths[path] = None
             if word.redirection and self.redirections.get(path) != ">":
                 self.redirections[path] = word.redirection
-            if word.is_glob and (matches := glob.glob(word.text, root_dir=self._directory)):
-                self.patterns.add(word.text)
-                self.paths |= dict.fromkeys(map(self._resolve, matches))
+            if word.is_glob:
+                self._globs.add(word.text)
 
     def _resolve(self, name: str) -> str:
         """Return the absolute path for a name. Parts with ".." stay, because of symbolic links."""

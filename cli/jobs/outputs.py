@@ -22,6 +22,7 @@ from ...common.errors import CommandFailed, InvalidArgument, NotFound, PenstockE
 from ...protocol import values
 from ...protocol.job_status import UNFINISHED, JobStatus
 from ...protocol.large_values import Ref, is_stub, pieces_of
+from ...protocol.reuse import INPUTS
 from ..common import output
 from ..common.exit_codes import FAILED, OK, SIGNALLED, exit_code, print_error
 from .results import outcomes_of
@@ -164,6 +165,7 @@ class Outputs:
         is_complete = True
         if result is not None:
             result.pop(SHORTENED, None)
+            result.pop(INPUTS, None)
             for stream in STREAMS:
                 data = bytearray()
                 is_complete &= self._copy_stream(outcome.id, stream, result[stream], data.extend)

@@ -25,8 +25,10 @@ from ...client.session.request import Request
 from ...common.errors import InvalidArgument
 from ...common.warnings import warn
 from ...protocol import values, wire
-from ...protocol.reuse import INPUTS, LOOKUPS_MAX
+from ...protocol.large_values import is_stub
+from ...protocol.reuse import INPUTS
 
+FETCHED_MAX: Final = 100  # This many results are in memory at once. Those of earlier releases may be long.
 DECLARED_FILE: Final = "declared-files.json"
 
 
@@ -85,16 +87,26 @@ def _digest_files(study: Path, paths: Sequence[str]) -> dict[str, str]:
 
 def fetch_records(offsets: Iterable[int]) -> Steps[dict[int, bytes]]:
     """Return the packed records of these commands, by offset. Up to 0.10.0, commands had none."""
-    arguments = {"queue": COMMANDS_QUEUE, "name": INPUTS}
     records = {}
-    for chunk in batched(offsets, LOOKUPS_MAX, strict=False):
-        requests = [Request("job_saved", {**arguments, "offset": offset}) for offset in chunk]
-        yield AllOf(requests)
-        for offset, request in zip(chunk, requests, strict=True):
-            if request.data:
-                (value,), _ = wire.unpack_payload(request.data)
-                records[offset] = values.unpack((yield from read_inline(COMMANDS_QUEUE, offset, value)))
-    return records
+    for chunk in batched(offsets, FETCHED_MAX, strict=False):
+        saved = yield from _fetch_values("job_saved", chunk, name=INPUTS)
+        results = yield from _fetch_values("job_result", [offset for offset in chunk if offset not in saved])
+        for offset in chunk:
+            if offset in saved:
+                records[offset] = values.unpack((yield from read_inline(COMMANDS_QUEUE, offset, saved[offset])))
+            elif offset in results and not is_stub(results[offset]):
+                records[offset] = values.unpack(results[offset]).get(INPUTS)
+    return {offset: record for offset, record in records.items() if record is not None}
+
+
+def _fetch_values(operation: str, offsets: Sequence[int], **arguments: str) -> Steps[dict[int, bytes]]:
+    """Return the packed value with which the broker replies for each of these commands, if there is one."""
+    requests = {
+        offset: Request(operation, {"queue": COMMANDS_QUEUE, "offset": offset, **arguments}) for offset in offsets
+    }
+    if requests:
+        yield AllOf([*requests.values()])
+    return {offset: wire.unpack_payload(request.data)[0][0] for offset, request in requests.items() if request.data}
 
 
 def find_changes(

@@ -6,6 +6,7 @@ from functools import partial
 from typing import Any
 
 from ...client.connection.connection import Connection
+from ...client.jobs.commands import COMMANDS_QUEUE
 from ...client.jobs.outcomes import JobOutcome
 from ...client.large.stubs import open_pickle, read_saved_inline
 from ...protocol import values
@@ -64,7 +65,12 @@ class StudyTable(ResultTable):
         if is_current:
             saved = self._connection.run(read_saved_inline(self._queue, outcome.offset, INPUTS))
             self._check_inputs(saved and values.unpack(saved))
-        return load_plain(self._connection, outcome)
+
+        result = load_plain(self._connection, outcome)
+        if self._queue == COMMANDS_QUEUE and result is not None:
+            record = result.pop(INPUTS, None)
+            self._check_inputs(record if is_current else None)
+        return result
 
     def _run_steps(self, make_steps: Callable[[], Any]) -> Any:
         return self._connection.run(make_steps())

@@ -237,6 +237,21 @@ def test_commands_run_again_after_a_change_of_their_files():
     assert b"2 to run again (changed: count.sh)" in stderr
 
 
+def test_a_record_is_compared_but_not_shown_whatever_the_size_of_the_output():
+    Path("short").write_text("1")
+    Path("long").write_text("1" * 100_000)
+    command = [*RESUME, "--json", "cat", ":::", "short", "long"]
+    results = [json.loads(line)["result"] for line in run(*command)[1].splitlines()]
+    assert [[*result] for result in results] == [["exit_code", "stdout", "stderr", "seconds"]] * 2
+
+    Path("short").write_text("22")
+    Path("long").write_text("33")
+    _, table, warning = run(*PENSTOCK, "study", "results", "state", "--json")
+    assert b"penstock.inputs" not in table
+    assert b"long, short changed" in warning
+    assert [json.loads(line)["result"]["stdout"] for line in run(*command)[1].splitlines()] == ["22", "33"]
+
+
 def test_a_command_that_has_changed_its_file_is_not_repeated():
     Path("a.txt").write_text("x\n")
     Path("b.txt").write_text("y")

@@ -192,3 +192,18 @@ def test_a_shared_input_directory_is_not_read_for_every_command(monkeypatch):
     records += [start("ls data {}.txt", item).make_record() for item in ITEMS[1:]]
     Path("data/b.csv").touch()
     assert list_outdated(records) == everything("data")
+
+
+def test_a_large_pattern_is_not_expanded_for_every_command(monkeypatch):
+    monkeypatch.setattr(command_directories, "PAUSE_FACTOR", 10**9)
+    monkeypatch.setattr(command_directories, "MATCHES_MAX", 0)
+    template = "sh -c 'cat data/*.csv {}.txt'"
+    records = [start(template, "jan").make_record()]
+    monkeypatch.setattr(command_directories, "glob", None)
+    records += [start(template, item).make_record() for item in ITEMS[1:]]
+    assert list_outdated(records) == {}
+    Path("data/a.csv").write_text("22\n")
+    assert list_outdated(records) == everything("data/a.csv")
+    Path("data/a.csv").write_text(FILES["data/a.csv"])
+    Path("data/b.csv").touch()
+    assert list_outdated(records) == everything("data/*.csv")
