@@ -58,9 +58,8 @@ PROCESS_FUNCTIONS: Final = re.compile(
     r"getp?pid|gethostname|getfqdn|uname|node|mk[ds]temp|(Named)?Temporary\w+|uuid[14]|urandom|token_\w+|get_ident"
     r"|current_(process|thread)|Get_(rank|size)|perf_counter|monotonic|process_time|isatty|get_terminal_size"
 )
-MOMENT_FUNCTIONS: Final = re.compile(
-    r"time|time_ns|now|utcnow|today|strftime|ctime|localtime|gmtime|getcwd|cwd|cpu_count"
-)
+_CLOCK_FUNCTIONS: Final = re.compile(r"time|time_ns|now|utcnow|today|strftime|ctime|localtime|gmtime")
+MOMENT_FUNCTIONS: Final = re.compile(rf"{_CLOCK_FUNCTIONS.pattern}|getcwd|cwd|cpu_count")
 
 
 class _Uses(NamedTuple):
@@ -77,6 +76,7 @@ class Assignments(NamedTuple):
     names: frozenset[str]
     of_process: frozenset[str]
     of_moment: frozenset[str]
+    of_clock: frozenset[str]  # those of `of_moment` that are new in each run, unlike the working directory
 
 
 class Reach:
@@ -351,6 +351,7 @@ def _read_assignments(module: str, *identity: int) -> Assignments:
     names = set[str]()
     of_process = set[str]()
     of_moment = set[str]()
+    of_clock = set[str]()
 
     source = sources_of({module: sys.modules[module]}).get(module) if is_own_module(module) else None
     with suppress(SyntaxError, ValueError):
@@ -365,8 +366,10 @@ def _read_assignments(module: str, *identity: int) -> Assignments:
                 of_process |= stored
             if _depends_on(value, of_moment, MOMENT_FUNCTIONS):
                 of_moment |= stored
+            if _depends_on(value, of_clock, _CLOCK_FUNCTIONS):
+                of_clock |= stored
 
-    return Assignments(frozenset(names), frozenset(of_process), frozenset(of_moment))
+    return Assignments(frozenset(names), frozenset(of_process), frozenset(of_moment), frozenset(of_clock))
 
 
 def _list_assignments(tree: ast.Module) -> Iterator[tuple[ast.expr, ast.expr]]:

@@ -53,7 +53,7 @@ from .ranks import find_rank_keys, find_script_changes, is_of_rank, surroundings
 from .reach import ANY_ATTRIBUTE, Reach, assignments_in, reach_of, uses_of
 from .seeds import digest_of_generators, may_seed_own_generators, seeds_of_program
 from .settings import NOT_REPEATED, SETTINGS, current_settings
-from .steady_parts import find_steady_parts, is_filled_later, is_replaceable, may_have_changed, varies
+from .steady_parts import find_steady_parts, is_filled_later, is_replaceable, may_have_changed, varies_between_runs
 
 # A full search is repeated for this many calls after each new function and after each change that only such a search
 # has found. Later it is repeated only after `SEARCH_PAUSE_FACTOR` times its own duration.
@@ -185,7 +185,7 @@ class StateSender:
                     parts[_format_label(change, contents)] = contents.result
         for key, contents in reach.values.items():
             label = f"the value of {'.'.join(key[1:])} in {key[0]}"
-            if not varies(key):
+            if not varies_between_runs(key):
                 parts[label] = contents.result
             elif steady_parts := _read_values(_list_steady_parts(key, reach, _find_assigned_keys()), reach):
                 parts[label] = combine_digests("steady", [part.result for part in steady_parts.values()])

@@ -36,6 +36,12 @@ def varies(key: Key) -> bool:
     return key[1] in assignments.of_process | assignments.of_moment
 
 
+def varies_between_runs(key: Key) -> bool:
+    """Return whether a global varies even between two runs in one directory."""
+    assignments = assignments_in(key[0])
+    return key[1] in assignments.of_process | assignments.of_clock
+
+
 def find_steady_parts(key: Key) -> frozenset[Key]:
     """Return the keys of the steady parts of a value. If nothing in it varies, that is only its own key."""
     identity = _identify(key[0])

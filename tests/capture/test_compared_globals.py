@@ -200,3 +200,18 @@ def test_a_study_notices_a_setting_beside_a_varying_part(same):
         same.environment = {**os.environ, "RATE": rate}
         runs.append(same.run("study", script, files))
     assert [(run.stdout, run.computed) for run in runs] == [("2\n", 1), ("2\n", 0), ("3\n", 1)]
+
+
+@pytest.mark.slow
+def test_a_study_notices_a_file_that_a_module_loads_from_the_working_directory(same):
+    config = f"{IMPORTS}X = (Path.cwd() / 'rate.txt').read_text()"
+    script = """
+        import config
+        def work():
+            from config import X
+            return X
+        with Pool() as pool:
+            print(pool.submit(work).result())
+    """
+    runs = [same.run("study", script, {"config.py": config, "rate.txt": rate}) for rate in "223"]
+    assert [(run.stdout, run.computed) for run in runs] == [("2\n", 1), ("2\n", 0), ("3\n", 1)]
