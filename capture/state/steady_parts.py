@@ -10,6 +10,7 @@ A *key* is a tuple of a module's name and the attributes or items that lead to a
 
 import ast
 import collections
+import dataclasses
 import inspect
 import sys
 from collections.abc import Collection, Iterator, Mapping
@@ -169,10 +170,18 @@ def _split(key: Key, expression: ast.expr) -> list[_Definition]:
             parameters = _list_parameters(value_at((key[0], *split_dotted_name(function))))
             parts = dict(zip(parameters, takewhile(_is_one_item, arguments), strict=False))
             parts |= {keyword.arg: keyword.value for keyword in keywords if keyword.arg}
+            if len(parts) == len(arguments) + len(keywords):  # No argument is hidden behind a star.
+                parts = _list_defaults(type(value)) | parts
             if not isinstance(value, Mapping):
                 mixed = _find_mixed_attributes(type(value))
                 return [((*key, str(name)), part) for name, part in parts.items() if name not in mixed]
     return [((*key, repr([name])), part) for name, part in parts.items()]
+
+
+def _list_defaults(cls: type) -> dict[object, ast.expr]:
+    """Return a constant expression for each field of a plain dataclass that has a default without a factory."""
+    fields = dataclasses.fields(cls) if _is_plain_dataclass(cls) else ()
+    return {field.name: ast.Constant(None) for field in fields if field.default is not dataclasses.MISSING}
 
 
 def _find_mixed_attributes(cls: type) -> set[str]:

@@ -194,6 +194,7 @@ ORDINARY = """
     class Options:
         pid: int
         rate: int
+        level: int = 0
 
     PATHS = {"cluster": "/scratch"}
     SCRATCH = {"cluster": os.environ.get("SCRATCH")}
@@ -212,7 +213,7 @@ ORDINARY = """
         PATHS["laptop"] = SCRATCH["laptop"] = "x"
         TIMER.lap("loaded")
         MISC.verbose = True
-        COUNTED.rate = ITEMS["rate"] = OPTIONS.rate = 5
+        COUNTED.rate = ITEMS["rate"] = OPTIONS.rate = OPTIONS.level = 5
 
     def data(): return DATA[0]
     def lap(): return TIMER.lap("call")
@@ -222,7 +223,7 @@ ORDINARY = """
     def has_own_pid(): return ITEMS["pid"] == OPTIONS.pid == os.getpid()
     def settings():
         COUNTED.counts["calls"] += 1
-        return COUNTED.rate, ITEMS["rate"], OPTIONS.rate, COUNTED.counts["calls"]
+        return COUNTED.rate, ITEMS["rate"], OPTIONS.rate + OPTIONS.level, COUNTED.counts["calls"]
 """
 
 
@@ -252,6 +253,6 @@ def test_ordinary_values_beside_varying_ones_refuse_no_call(desk, allowed, optio
     """)
     expected = ["data", "None", "True", "4", "True"]
     if takes_state:
-        expected += ["True", "(5, 5, 5, 1)", "(5, 5, 5, 2)"]
+        expected += ["True", "(5, 5, 10, 1)", "(5, 5, 10, 2)"]
     assert done.stdout.splitlines() == expected
     assert allowed or done.stderr == ""
