@@ -137,6 +137,7 @@ class Fingerprint:
         walker = _CodeWalker(scope, callee)
         self.parts = walker.parts_of(function, label)
         self._handwritten_names = walker.handwritten_names  # the names that occur in the user's code
+        self.late_modules = walker.late_modules  # Their source counts, but not the values of their globals.
         self.digest = digest_of_parts(self.parts)
         self.function = function
         self._scope = scope
@@ -261,6 +262,7 @@ class _CodeWalker(Digester):
         self._module_labels: dict[str, str] = {}  # the labels of the user's modules, by their names
         self._module_namespaces: list[dict[str, Any]] = []  # of the user's modules that are used as objects
         self._late_imports: set[str] = set()  # the modules that functions import when they run
+        self.late_modules: list[str] = []  # the user's modules that these imports lead to
         self._libraries: set[str] = set()  # by their top-level packages
 
     def parts_of(self, value: Any, label_of_value: str) -> Parts:
@@ -560,6 +562,7 @@ class _CodeWalker(Digester):
 
         # The functions of modules that are imported only when the job runs were not visited, so search their text.
         late_sources = modules.collect_reachable({}, self._late_imports, sources, self._package)
+        self.late_modules = sorted(late_sources)
         for name, source in sorted(late_sources.items()):
             if match := _OPAQUE_IMPORT.search(_normalize_source(source.text)):
                 raise Doubt(f"the module {name} uses {match[1].decode()}, so it may run any code")

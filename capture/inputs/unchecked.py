@@ -20,6 +20,7 @@ CHILDREN: Final = "its child processes"  # This replaces that name if an earlier
 CHANGING: Final = "the answers of "
 SERVER: Final = f"{CHANGING}a server"
 DATE: Final = f"{CHANGING}the date"
+PRELOADED: Final = f"{CHANGING}the values that the pool has loaded for the module "  # Its name follows.
 EARLIER_RELEASE: Final = f"{CHANGING}an earlier release"  # Its records cannot show that no server was used.
 
 # These libraries have compiled code, but open the user's files in ways that `observer.py` sees, or open none. A missing

@@ -99,6 +99,8 @@ class RecordedCall:
 
         # The call runs the function, and may depend on what the executor's initializer has done.
         recorder.begin(self._recording, (function, programs.initializer), arguments)
+        if running.unchecked_marks:
+            self._mark(running.unchecked_marks)
         if files:
             recorder.add_declared(self._recording, files)
         running.record_so_far = self._record_so_far  # A job that saves a value stores this record with it.

@@ -198,3 +198,36 @@ def test_a_result_that_continues_from_another_environment_is_not_reused(desk):
     desk.pool("--tasks=lab", "--no-mpi")
     assert desk.client.job(f"{desk.queue}/0").result(60) == "small"
     assert desk.python(ask).stdout == "large\n"
+
+
+@pytest.mark.slow
+def test_a_module_that_only_the_function_imports_is_unchecked_if_the_pool_has_loaded_it(desk):
+    tasks = """
+        import os, penstock
+        if "PENSTOCK_POOL_DIGESTS" in os.environ:
+            import prices
+
+        @penstock.task(queue=QUEUE, reuse=True)
+        def preloaded():
+            from prices import PRICE
+            return PRICE, os.urandom(8).hex()
+
+        @penstock.task(queue=QUEUE, reuse=True)
+        def late():
+            from rates import RATE
+            return RATE, os.urandom(8).hex()
+    """
+    desk.write("lab.py", tasks)
+    desk.write("prices.py", "PRICE = int(open('number').read())")
+    desk.write("rates.py", "RATE = int(open('number').read())")
+    desk.write("number", "2")
+    desk.pool("--tasks=lab", "--no-mpi")
+
+    script = """
+        import lab
+        for task in lab.preloaded, lab.late:
+            print(task.enqueue().result(60) == task.enqueue().result(60))
+    """
+    done = desk.python(script)
+    assert done.stdout.split() == ["False", "True"]
+    assert "the calls use the values that the pool has loaded for the module prices" in done.stderr
