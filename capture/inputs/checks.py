@@ -25,6 +25,7 @@ from . import record as inputs
 from .record import LIBRARY, OUTPUTS, TESTED, UPDATED, VARIABLE, WHOLE_OUTPUTS, WRITTEN, Record, State
 from .shared_pools import RunningPool, explain_uncompared_variable, find_difference, is_from_environment
 from .unchecked import Declarations, explain, find_undeclared
+from .updated_file import Version
 
 _REPEATED: Final = "this applies to reused results: "
 # A VARIABLE whose name starts like this stands for something that the user may have to be told on reuse.
@@ -57,19 +58,8 @@ class _Writer(NamedTuple):
     """A call that has written or updated a file: its position in a lookup, and how it has left the file."""
 
     position: int
-    kind: int
-    state: State
+    version: Version
     is_intact: bool
-
-    @property
-    def time_ns(self) -> int:
-        """When the call has left the file, or 0 if that is unknown."""
-        stamp, _ = self.state
-        return 0 if stamp is None else stamp[1]
-
-    def is_contained_in(self, path: str) -> bool:
-        """Return whether other calls may just have appended to a file that this call has started."""
-        return self.kind == UPDATED and inputs.has_only_grown(path, self.state)
 
 
 class Verdict(NamedTuple):
@@ -130,33 +120,43 @@ class InputCheck:
         self._refresh = cache(system.refresh_status)
         self._check_setup = cache(self._find_changed_setup_file)
 
-    def check_records(self, packed: Sequence[bytes]) -> list[Verdict]:
-        """Return a verdict for each of the packed records of some results."""
-        # Check what the calls have read and appended. Equal records are checked only once.
-        records = {data: Record.unpack(data) for data in {*packed}}
-        verdict_by_data = {data: self._judge(record) for data, record in records.items()}
-        verdicts = [verdict_by_data[data] for data in packed]
+    def check_records(self, packed: Sequence[bytes], updates: Sequence[Mapping[str, bool]] = ()) -> list[Verdict]:
+        """Return a verdict for each of the packed records of some results.
 
-        # List the calls that have written each file.
+        For each record, `updates` may say whether some files still have the call's update, by the recorded names. These
+        files are not compared again.
+        """
+        # Check what the calls have read and appended. Equal records are checked only once.
+        updates = updates or [{}] * len(packed)
+        keys = [(data, (*findings.items(),)) for data, findings in zip(packed, updates, strict=True)]
+        records = {data: Record.unpack(data) for data in {*packed}}
+        verdict_by_key = {(data, items): self._judge(records[data], dict(items)) for data, items in {*keys}}
+        verdicts = [verdict_by_key[key] for key in keys]
+
+        # List the calls that have written each of the other files.
         writers_by_path = dict[str, list[_Writer]]()
         for position, data in enumerate(packed):
             record = records[data]
             for kind, name, state in record.inputs if verdicts[position].outputs else ():
-                if kind in WHOLE_OUTPUTS and not self._is_out_of_sight(record, kind, name):
-                    writer = _Writer(position, kind, state, self._is_unchanged(record, kind, name, state))
-                    writers_by_path.setdefault(self._resolve_output(record, name), []).append(writer)
+                is_open_question = kind in WHOLE_OUTPUTS and name not in updates[position]
+                if is_open_question and not self._is_out_of_sight(record, kind, name):
+                    writer = _Writer(position, Version(kind, state), self._is_unchanged(record, kind, name, state))
+                    writers_by_path.setdefault(self.resolve_output(record, name), []).append(writer)
 
         for path, writers in writers_by_path.items():
             for position in self._select_outdated_writers(path, writers, verdicts):
                 verdicts[position] = verdicts[position]._replace(changed=self._label(WRITTEN, path))
         return verdicts
 
-    def _judge(self, record: Record) -> Verdict:
+    def _judge(self, record: Record, updates: Mapping[str, bool] = MappingProxyType({})) -> Verdict:
         """Return the verdict for a record, without looking at the files that the call has written or updated."""
-        outputs = [self._resolve_output(record, name) for kind, name, _ in record.inputs if kind in OUTPUTS]
+        outputs = [self.resolve_output(record, name) for kind, name, _ in record.inputs if kind in OUTPUTS]
         marks = find_undeclared(record, self._view.declarations)
         unchecked = explain(marks) if marks else self._explain_uncompared(record)
-        changed = self._find_changed_read(record)
+        changed = self._find_changed_read(record, updates)
+        for name, is_kept in updates.items():
+            if not (changed or is_kept or self._is_out_of_sight(record, UPDATED, name)):
+                changed = self._label(UPDATED, self.resolve_output(record, name))
 
         # Each draw is a pair of a package and the digest of its generator.
         names = (name for kind, name, _ in record.inputs if kind == VARIABLE)
@@ -172,15 +172,16 @@ class InputCheck:
         """Return the positions of the calls that have to run again for the sake of a file that they have written.
 
         Only one call's version of the file can be left. The calls that have updated it after that version run again,
-        which are all of them if it matches no record. If calls have only replaced it, the last one runs again then.
+        which are all of them if it matches no record. If the last call has replaced it, only that one runs again.
         """
-        if any(writer.is_intact and writer.kind == WRITTEN for writer in writers):
+        if any(writer.is_intact and writer.version.kind == WRITTEN for writer in writers):
             return []
 
-        if updaters := [writer for writer in writers if writer.kind != WRITTEN]:
-            version_ns = max((writer.time_ns for writer in updaters if writer.is_intact), default=-1)
-            later_updaters = [writer for writer in updaters if writer.time_ns > version_ns]
-            outdated = [writer for writer in later_updaters if not writer.is_contained_in(path)]
+        if writers[-1].version.kind != WRITTEN:
+            updaters = [writer for writer in writers if writer.version.kind != WRITTEN]
+            version_ns = max((writer.version.time_ns for writer in updaters if writer.is_intact), default=-1)
+            later_updaters = [writer for writer in updaters if writer.version.time_ns > version_ns]
+            outdated = [writer for writer in later_updaters if not writer.version.is_contained_in(path)]
             return [writer.position for writer in outdated if not verdicts[writer.position].changed]
 
         is_being_written = path in self._writers and not self._writers[path].done()
@@ -188,7 +189,7 @@ class InputCheck:
             return []
         return [writers[-1].position]
 
-    def _resolve_output(self, record: Record, name: str) -> str:
+    def resolve_output(self, record: Record, name: str) -> str:
         """Return the path that a recorded output has for this program."""
         return self._list_candidate_paths(record, name)[0]
 
@@ -203,7 +204,7 @@ class InputCheck:
             return verdict._replace(changed=f"the file {missing[0]}")
         return verdict
 
-    def _find_changed_read(self, record: Record) -> str:
+    def _find_changed_read(self, record: Record, skipped_outputs: Collection[str]) -> str:
         """Return the label of the first changed input or appended range, or "" if there is none."""
         # Look for a change: in the setup commands, in the files that they use, and then in the call's own inputs.
         if record.setup and self._view.setup not in ("", record.setup):
@@ -212,7 +213,8 @@ class InputCheck:
             return changed
         for kind, name, state in record.inputs:
             is_compared_later = kind in WHOLE_OUTPUTS or kind == LIBRARY or is_from_environment(kind, name)
-            if is_compared_later or self._is_unchanged(record, kind, name, state):
+            is_skipped = kind in OUTPUTS and name in skipped_outputs
+            if is_compared_later or is_skipped or self._is_unchanged(record, kind, name, state):
                 continue
             if not self._is_out_of_sight(record, kind, name):
                 return self._label(kind, name)

@@ -222,7 +222,9 @@ class Footprint:
         has_read_old_contents = path in self.opened and (READ, path) in self.inputs and not self._has_missed(path)
         if has_read_old_contents:
             return EDITED
-        return WRITTEN if path in self.replaced else UPDATED
+        if path not in self.replaced:
+            return UPDATED
+        return EDITED if self._has_missed(path) else WRITTEN  # The call might have kept the contents of an old file.
 
     def _is_wrong_guess(self, path: str, state: State) -> bool:
         """Return whether a string has only looked like a path, and has not named a file."""

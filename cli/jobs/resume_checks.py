@@ -6,8 +6,9 @@ all commands of a run, and may be many, so their digests are stored only once.
 
 import json
 import os
+import shlex
 from bisect import bisect_right
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from functools import cache
 from itertools import batched
 from pathlib import Path
@@ -21,6 +22,7 @@ from ...capture.objects.digests import Doubt
 from ...client.connection.steps import AllOf, Steps
 from ...client.jobs.commands import COMMANDS_QUEUE
 from ...client.large.stubs import read_inline
+from ...client.reuse.update_history import UpdateHistory
 from ...client.session.request import Request
 from ...common.errors import InvalidArgument
 from ...common.warnings import warn
@@ -30,6 +32,7 @@ from ...protocol.reuse import INPUTS
 
 FETCHED_MAX: Final = 100  # This many results are in memory at once. Those of earlier releases may be long.
 DECLARED_FILE: Final = "declared-files.json"
+KEEP_FILE: Final = "keep-changes"  # With this file, the user vouches once for shared outputs that have changed.
 
 
 def find_declared_files(patterns: Iterable[str]) -> list[str]:
@@ -110,12 +113,18 @@ def _fetch_values(operation: str, offsets: Sequence[int], **arguments: str) -> S
 
 
 def find_changes(
-    offsets: Iterable[int], packed_records: Mapping[int, bytes], declared: DeclaredFiles
+    offsets: Iterable[int],
+    packed_records: Mapping[int, bytes],
+    declared: DeclaredFiles,
+    updates: Sequence[Mapping[str, bool]] = (),
 ) -> dict[int, str]:
-    """Return the name of a changed file for each of these succeeded commands that has to run again, by offset."""
+    """Return the name of a changed file for each of these succeeded commands that has to run again, by offset.
+
+    `updates` is the result of `UpdateHistory.find_updates` for the records.
+    """
     check = InputCheck(Viewpoint(directory=os.getcwd(), is_local=True), warn, {})
     records = {offset: Record.unpack(packed) for offset, packed in packed_records.items()}
-    verdicts = check.check_records([*packed_records.values()])
+    verdicts = check.check_records([*packed_records.values()], updates)
     changes = {offset: verdict.changed for offset, verdict in zip(records, verdicts, strict=True) if verdict.changed}
     changes = _find_overtaken(records) | changes
 
@@ -124,6 +133,24 @@ def find_changes(
         if changed_path := next((path for path in declared.list_changes(offset) if path not in outputs), None):
             changes.setdefault(offset, _shorten(changed_path))
     return changes
+
+
+def settle_doubts(history: UpdateHistory, skipped_offsets: Collection[int], directory: str) -> None:
+    """Raise InvalidArgument if a file may have lost the updates of these commands, unless the user has said to keep it.
+
+    Repeating the commands could add their rows twice, and skipping them could leave the rows out.
+    """
+    paths = history.list_doubted(skipped_offsets)
+    marker = Path(directory, KEEP_FILE)
+    if paths and not marker.exists():
+        names = [*map(_shorten, paths)]
+        raise InvalidArgument(
+            f"{', '.join(names)} changed after earlier commands had updated it, so their updates may be gone",
+            f"to keep it and skip these commands: touch {shlex.quote(str(marker))}; to run them again, delete it. "
+            "Then repeat this command",
+        )
+    history.accept(paths)
+    marker.unlink(missing_ok=True)
 
 
 def _find_overtaken(records: Mapping[int, Record]) -> dict[int, str]:

@@ -3,7 +3,7 @@
 import logging
 import os
 import time
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass
 from hashlib import sha256
@@ -35,6 +35,7 @@ from ..messages.producer import BaseProducer
 from ..session.request import Request
 from .last_run import compare_with_last_run
 from .reports import CHANGED, FORCED, ONE_RANK, UNCHECKED, UNFIT
+from .update_history import UpdateHistory
 
 log = logging.getLogger("penstock")
 
@@ -142,6 +143,7 @@ class StoredResults:
         self.viewpoint = Viewpoint()  # The caller must set this before it calls `find`.
         self.has_trailers = False  # whether the results are pickles, which carry their records. The caller sets it too.
         self.run: InterruptedRun | None = None  # Only a study has runs.
+        self.history: UpdateHistory | None = None  # Only a study has one.
         # The futures of the calls that run again, by the files that they are expected to write.
         self.writers: WeakValueDictionary[str, Future[Any]] = WeakValueDictionary()
 
@@ -177,16 +179,20 @@ class StoredResults:
         """Warn once that calls of the function `name` cannot be reused."""
         self._warn_once(f"{name} runs again, because {doubt}")
 
-    def check_inputs(self, calls: Sequence[ReusableCall], records: Sequence[bytes]) -> None:
+    def check_inputs(self, calls: Sequence[ReusableCall], records: Sequence[bytes]) -> Steps[None]:
         """Drop the calls' stored results whose inputs have changed, or cannot be checked.
 
         `records` has a packed record for each call, which lists the files and other inputs that its job has used. An
         unchecked result is kept if the user has declared it reusable, or if this run continues the one that made it.
         """
         check = InputCheck(self.viewpoint, self._warn_once, self.writers, self._pools)
+        updates: Sequence[Mapping[str, bool]] = ()
+        if self.history is not None:
+            updates = yield from self.history.find_updates([call.offset for call in calls], records)
+
         continued_offsets = set[int]()
         reused_records = set[bytes]()
-        for call, record, verdict in zip(calls, records, check.check_records(records), strict=True):
+        for call, record, verdict in zip(calls, records, check.check_records(records, updates), strict=True):
             is_continued = self.run is not None and self.run.has_result(call.offset)
             if verdict.changed or (verdict.unchecked and not is_continued):
                 call.drop_result(CHANGED + verdict.changed if verdict.changed else UNCHECKED + verdict.unchecked)
@@ -219,12 +225,12 @@ class StoredResults:
         `earlier_jobs` pairs each call with the offset of its earlier job, and `recorded` has the offsets of the jobs
         that have saved a record. The findings are stored in the calls.
         """
-        records = yield from self._fetch_saved_values(INPUTS, [*recorded])
+        records = yield from self.fetch_saved_values(INPUTS, [*recorded])
         # The broker reports the state OTHER_CODE for any job that has saved a value under that name. If the value is
         # True, other code has computed the result, which must not be reused. False only serves to make the broker keep
         # the job's record, so such a job counts as done.
         flagged = [offset for call, offset in earlier_jobs if call.state == Stored.OTHER_CODE and offset in recorded]
-        other_code_flags = yield from self._fetch_saved_values(OTHER_CODE, flagged)
+        other_code_flags = yield from self.fetch_saved_values(OTHER_CODE, flagged)
         check = InputCheck(self.viewpoint, self._warn_once, {}, self._pools)  # No call is expected to write files.
 
         finished_calls = list[ReusableCall]()
@@ -241,7 +247,7 @@ class StoredResults:
             elif call.state == Stored.DONE and not self.has_trailers:
                 finished_calls.append(call)
         if finished_calls:
-            self.check_inputs(finished_calls, [records.get(call.offset, b"") for call in finished_calls])
+            yield from self.check_inputs(finished_calls, [records.get(call.offset, b"") for call in finished_calls])
 
     def _check_checkpoint(self, check: InputCheck, offset: int, record: bytes) -> str:
         """Return why a call must not continue from the values that the job at `offset` has saved, or "" if it may."""
@@ -253,7 +259,7 @@ class StoredResults:
         check.give_notices(record)
         return ""
 
-    def _fetch_saved_values(self, name: str, offsets: Sequence[int]) -> Steps[dict[int, Any]]:
+    def fetch_saved_values(self, name: str, offsets: Sequence[int]) -> Steps[dict[int, Any]]:
         """Return the value that each of these jobs has saved under `name`, by offset. Jobs without one are left out."""
         requests = {
             offset: Request("job_saved", {"queue": self.queue, "offset": offset, "name": name}) for offset in offsets

@@ -32,6 +32,7 @@ from ...client.connection.connection import Connection
 from ...client.connection.forks import after_fork_in_child
 from ...client.connection.operations import describe
 from ...client.connection.queue_ref import QueueRef
+from ...client.reuse.update_history import Closing, FetchRecords, UpdateHistory
 from ...client.tables.rows import Row, Scan
 from ...common import IMPORTED_S
 from ...common.errors import NotFound, PenstockError
@@ -142,9 +143,12 @@ class RunRecord:
         # Read the key, the run and the function of each row. The rows are in order, so the last is from the latest run.
         headers = []
         self._closed_offset = 0  # the offset of the queue's next job when a record was last closed
+        self._closed_ms = 0
         for row in scan_record(connection, queue):
             headers.append((row.key, Run(*row.value["run"]), row.value["function"]))
-            self._closed_offset = row.value.get("end", self._closed_offset)
+            if "end" in row.value:
+                self._closed_offset = row.value["end"]
+                self._closed_ms = row.value["written_ms"]
         self._has_earlier_rows = bool(headers)
         runs = [run for _, run, _ in headers]
         latest_run = runs[-1] if runs else None
@@ -165,6 +169,11 @@ class RunRecord:
     def join_run(self) -> ScriptRun:
         """Return the run of the script or of the notebook's cell, which may continue an interrupted run."""
         return join_run(self._study, self._read_jobs)
+
+    def make_history(self, directory: str, fetch_records: FetchRecords, has_commands: bool = False) -> UpdateHistory:
+        """Return the history of the study's updated files. `UpdateHistory` explains the parameters."""
+        closing = Closing(self._closed_offset, self._closed_ms)
+        return UpdateHistory(self._study, self._queue, directory, fetch_records, closing, has_commands)
 
     def _read_jobs(self) -> Jobs:
         ref = QueueRef(self._queue)

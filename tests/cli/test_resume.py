@@ -5,8 +5,10 @@ import os
 import re
 import shutil
 import signal
+import sqlite3
 import subprocess
-from contextlib import contextmanager
+import sys
+from contextlib import closing, contextmanager
 from pathlib import Path
 
 import pytest
@@ -306,3 +308,53 @@ def test_the_commands_of_an_earlier_release_are_not_repeated(tmp_path):
     _, stdout, stderr = run(*RESUME, *WORK, ":::", "a", "b")
     assert (stdout, ran()) == (b"a\nb\n", ["b"])
     assert b"the files of 1 of them are not compared, because an earlier release" in stderr
+
+
+INSERT = """
+import sqlite3, sys
+with sqlite3.connect("rows.db") as database:
+    database.execute("create table if not exists items(name)")
+    database.execute("insert into items values (?)", sys.argv[1:])
+sys.exit(sys.argv[1] == "bad")
+"""
+
+
+def insert(*names):
+    """Resume commands that each add a row to one database. Return the exit code, the rows and the error output."""
+    Path("insert.py").write_text(INSERT)
+    code, _, stderr = run(*RESUME, "-j", "1", sys.executable, "-S", "insert.py", ":::", *names)
+    return code, " ".join(name for (name,) in query("select name from items")), stderr.decode()
+
+
+def query(statement):
+    with closing(sqlite3.connect("rows.db", autocommit=True)) as database:
+        return database.execute(statement).fetchall()
+
+
+@pytest.mark.long
+def test_commands_that_share_a_database_run_again_only_if_it_has_lost_their_rows():
+    assert insert("a", "b", "c")[:2] == (0, "a b c")
+    assert insert("a", "b")[:2] == (0, "a b c")
+    assert insert("d")[:2] == (0, "a b c d")
+    assert insert("a", "b", "c")[:2] == (0, "a b c d")
+    Path("rows.db").unlink()
+    assert insert("a", "e")[:2] == (0, "a e")
+    assert insert("a", "b", "c")[:2] == (0, "a e b c")
+
+
+@pytest.mark.long
+def test_a_database_that_the_user_has_changed_needs_a_decision():
+    insert("a", "b", "bad")
+    assert insert("a", "b", "bad")[1] == "a b bad bad"  # The change of a failed command is not the user's.
+    query("create index names on items(name)")
+    assert insert("c", "d")[:2] == (0, "a b bad bad c d")
+
+    code, rows, stderr = insert("a", "b", "e")
+    assert (code != 0, rows) == (True, "a b bad bad c d")
+    assert "rows.db changed after earlier commands had updated it" in stderr
+    assert "state/keep-changes" in stderr
+
+    Path("state/keep-changes").touch()
+    assert insert("a", "b", "e")[:2] == (0, "a b bad bad c d e")
+    assert not Path("state/keep-changes").exists()
+    assert insert("a", "b", "c")[:2] == (0, "a b bad bad c d e")

@@ -19,7 +19,6 @@ class Ingredient:
     file: str = ""  # the input file that holds VALUE
     needs: str = ""  # the declaration without which the call is unchecked
     is_hidden: bool = False  # Penstock cannot notice a change.
-    is_update: bool = False  # The call reads a shared file and writes it anew.
     is_kept: bool = False  # The worker keeps an object, so its later calls may count as using what this call has used.
 
 
@@ -166,6 +165,6 @@ WRITES = {
     "append": Ingredient('with open("seedSEED/out/NAME.rows", "a") as file:\n    file.write(row)'),
     "header": Ingredient(APPEND_WITH_HEADER, "pathlib"),
     "handle": Ingredient("open_NAME_SEED().write(row)\nopen_NAME_SEED().flush()", "functools", OPEN_ONCE, is_kept=True),
-    "rewrite": Ingredient(REWRITE, "pathlib", is_update=True),
-    "edit": Ingredient(EDIT_IN_PLACE, "os", is_update=True),
+    "rewrite": Ingredient(REWRITE, "pathlib"),
+    "edit": Ingredient(EDIT_IN_PLACE, "os"),
 }

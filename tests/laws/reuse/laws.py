@@ -6,15 +6,13 @@
 | files | The control's output files exist, with the same contents. Shared files may also keep rows of earlier runs. |
 | reused | With unchanged inputs, a call is reused if it is checked, declared, or of the interrupted run. |
 | repeated | Any other unchecked call runs again. So does a call that draws from a generator whose seed has changed. |
-
-`_misses_later_updates` describes the one exception to "reused".
 """
 
 from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from .ingredients import FILES, WRITES
+from .ingredients import FILES
 from .plan import Function, Plan
 
 Violations = Iterator[tuple[str, str]]
@@ -59,7 +57,7 @@ def check_calls(plan: Plan, outcome: Outcome, history: list[Outcome], change: st
     continued_points = history[-1].points if history and history[-1].is_interrupted else []
     for function in plan.functions:
         is_reseeded = change == "generator" and "generator" in function.uses
-        is_unchanged = change in ("", "point") and not _misses_later_updates(plan, function, outcome)
+        is_unchanged = change in ("", "point")
         for point in stored_points.intersection(outcome.points):
             is_continued = point in continued_points
             must_run = is_reseeded or (_is_unchecked(plan, function) and not is_continued)
@@ -79,17 +77,6 @@ def _count_rows(text: str) -> Counter[str]:
 def _is_unchecked(plan: Plan, function: Function) -> bool:
     """Return whether a function itself uses something unchecked that the user has not declared."""
     return not function.needs <= plan.list_declarations(function)
-
-
-def _misses_later_updates(plan: Plan, function: Function, outcome: Outcome) -> bool:
-    """Return whether a function's calls, or their parents, update one file, but are not all in one `map`.
-
-    Such a call may run again, because Penstock cannot tell whether later calls or the user have changed the file.
-    """
-    if plan.second == "chained" and WRITES[plan.first_writes].is_update:
-        return True
-    is_in_one_map = plan.calling == "map" and plan.second != "chained" and not outcome.is_interrupted
-    return WRITES[function.writes].is_update and not is_in_one_map
 
 
 def _is_reusable(plan: Plan, function: Function) -> bool:
