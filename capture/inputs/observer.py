@@ -371,6 +371,9 @@ class Observer:
             is_mapping_library = library in _MAPPING_LIBRARIES
             footprint.hides_reads = footprint.hides_reads or is_mapping_library
             footprint.may_write = True
+            if library == "h5py" and frame.f_back is not None and frame.f_back.f_locals.get("mode") == "w":
+                footprint.write(resolve_path(footprint, name))  # `h5py.File` empties the file.
+                continue
 
             if is_mapping_library and glob.has_magic(name):
                 footprint.add(LISTED, _make_listing_name(footprint, ".", name), is_inheritable)

@@ -6,7 +6,6 @@ all commands of a run, and may be many, so their digests are stored only once.
 
 import json
 import os
-import shlex
 from bisect import bisect_right
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from functools import cache
@@ -32,7 +31,6 @@ from ...protocol.reuse import INPUTS
 
 FETCHED_MAX: Final = 100  # This many results are in memory at once. Those of earlier releases may be long.
 DECLARED_FILE: Final = "declared-files.json"
-KEEP_FILE: Final = "keep-changes"  # With this file, the user vouches once for shared outputs that have changed.
 
 
 def find_declared_files(patterns: Iterable[str]) -> list[str]:
@@ -135,22 +133,19 @@ def find_changes(
     return changes
 
 
-def settle_doubts(history: UpdateHistory, skipped_offsets: Collection[int], directory: str) -> None:
-    """Raise InvalidArgument if a file may have lost the updates of these commands, unless the user has said to keep it.
+def settle_doubts(history: UpdateHistory, skipped_offsets: Collection[int], keeps_changes: bool) -> None:
+    """Raise InvalidArgument if a file may have lost the updates of these commands, unless the user `keeps_changes`.
 
     Repeating the commands could add their rows twice, and skipping them could leave the rows out.
     """
     paths = history.list_doubted(skipped_offsets)
-    marker = Path(directory, KEEP_FILE)
-    if paths and not marker.exists():
+    if paths and not keeps_changes:
         names = [*map(_shorten, paths)]
         raise InvalidArgument(
             f"{', '.join(names)} changed after earlier commands had updated it, so their updates may be gone",
-            f"to keep it and skip these commands: touch {shlex.quote(str(marker))}; to run them again, delete it. "
-            "Then repeat this command",
+            "add --keep-changes to keep it and skip these commands, or delete it to run them again",
         )
     history.accept(paths)
-    marker.unlink(missing_ok=True)
 
 
 def _find_overtaken(records: Mapping[int, Record]) -> dict[int, str]:

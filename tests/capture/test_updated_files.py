@@ -91,3 +91,23 @@ def test_one_executor_notices_a_deletion_between_its_calls(desk):
                     pathlib.Path("list.txt").unlink()
     """
     assert desk.python(script).stdout.split() == ["210"] * 3
+
+
+def test_a_call_that_creates_an_hdf5_file_anew_runs_before_the_calls_that_fill_it(desk):
+    script = """
+        import h5py, os, penstock
+
+        def create():
+            h5py.File("data.h5", "w").close()
+
+        def add(name, value):
+            with h5py.File("data.h5", "a") as file:
+                file[name] = value
+
+        with penstock.Executor.local("study", max_workers=1) as executor:
+            executor.submit(create).result()
+            list(executor.map(add, "ab", [int(os.environ["VALUE"])] * 2))
+        print({name: int(dataset[()]) for name, dataset in h5py.File("data.h5").items()})
+    """
+    for value in 1, 1, 2:
+        assert ast.literal_eval(desk.python(script, VALUE=str(value)).stdout) == {"a": value, "b": value}

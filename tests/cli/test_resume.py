@@ -319,10 +319,10 @@ sys.exit(sys.argv[1] == "bad")
 """
 
 
-def insert(*names):
+def insert(*names, options=()):
     """Resume commands that each add a row to one database. Return the exit code, the rows and the error output."""
     Path("insert.py").write_text(INSERT)
-    code, _, stderr = run(*RESUME, "-j", "1", sys.executable, "-S", "insert.py", ":::", *names)
+    code, _, stderr = run(*RESUME, *options, "-j", "1", sys.executable, "-S", "insert.py", ":::", *names)
     return code, " ".join(name for (name,) in query("select name from items")), stderr.decode()
 
 
@@ -352,9 +352,7 @@ def test_a_database_that_the_user_has_changed_needs_a_decision():
     code, rows, stderr = insert("a", "b", "e")
     assert (code != 0, rows) == (True, "a b bad bad c d")
     assert "rows.db changed after earlier commands had updated it" in stderr
-    assert "state/keep-changes" in stderr
+    assert "add --keep-changes" in stderr
 
-    Path("state/keep-changes").touch()
-    assert insert("a", "b", "e")[:2] == (0, "a b bad bad c d e")
-    assert not Path("state/keep-changes").exists()
+    assert insert("a", "b", "e", options=["--keep-changes"])[:2] == (0, "a b bad bad c d e")
     assert insert("a", "b", "c")[:2] == (0, "a b bad bad c d e")
