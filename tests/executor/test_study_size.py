@@ -174,4 +174,4 @@ def test_a_study_that_has_used_up_its_reserve_says_that_the_disk_is_full(desk, i
         desk.penstock("study", "prune", "disk/study", "--older-than", "1d")
 
         free(disk)
-        assert "3 reused, 1 " in run_study(desk, "disk/study", calls=4)
+        assert "3 reused, 1 " in run_study(desk, "disk/study", calls=4, MAX_AGE="1d")

@@ -1,6 +1,6 @@
 """Keeps a study directory of a release for the tests of all later releases. This command writes the archive:
 
-    PYTHONPATH=tests .venv/bin/python -P -m upgrade.keep_study 0.4.0
+    TZ=UTC PYTHONPATH=tests .venv/bin/python -P -m upgrade.keep_study 0.4.0
 
 tests/upgrade/0.4.0-study.tar.xz has a program, the directory that the program wrote with `Executor.local("study")`, and
 `written.json`, which says when and with which Python that happened. Use the Python of continuous integration.

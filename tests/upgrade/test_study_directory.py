@@ -13,7 +13,7 @@ from kit.dated_daemon import set_date
 from penstock.cli.local.processes import PENSTOCK
 
 from . import keep, keep_study
-from .old_release import FIFTH, FOURTH, RELEASES, TENTH, unpack_release
+from .old_release import FIFTH, FOURTH, NEXT, RELEASES, TENTH, unpack_release
 
 pytestmark = pytest.mark.slow
 VERSIONS = [version for version in RELEASES if keep.has_studies(version) and version != FOURTH]
@@ -70,6 +70,14 @@ def test_without_an_age_the_calls_of_0_10_0_run_once_more_and_the_summary_says_w
     assert summary.startswith("penstock: by_version: 0 reused, 3 to run (an earlier release of Penstock has recorded")
     assert 'reuse="30d"' in summary
     assert keep_study.run(project, 3)[1] == []
+
+
+def test_a_kept_study_whose_records_have_a_version_needs_no_age(tmp_path, monkeypatch):
+    written = keep_study.unpack(NEXT, project := tmp_path / "moved")
+    set_date(written["at_ms"] + 365 * 86_400_000, tmp_path, monkeypatch)
+    again = [] if written["python"] == sys.implementation.cache_tag else ["by_code 0", "by_code 1", "by_code 2"]
+    # The study was written with this time zone and encoding.
+    assert keep_study.run(project, 4, TZ="UTC", PYTHONUTF8="1") == (HEIGHTS, again + NEW_CALLS)
 
 
 def test_a_killed_run_of_0_10_0_continues_once_without_an_age(tmp_path):
