@@ -1,6 +1,7 @@
 """The requests that the methods of a client send, with replies that the tests make up."""
 
 from collections.abc import Sequence
+from functools import partial
 from types import SimpleNamespace
 from typing import Any, TypeVar
 
@@ -126,17 +127,19 @@ def test_one_job_of_an_array_that_has_ended_is_no_error() -> None:
     gone = InvalidArgument("job jobs/7 has ended already (done)")
     assert play(operations.cancel_jobs("jobs", [(7, 1), (9, 1)]), gone, {"cancelled": 1})[0] == 1
     queue_still_exists = {"jobs": []}
-    assert play(retries.retry_jobs("jobs", [(7, 1)]), gone, gone, queue_still_exists)[0] == []
+    retrying = retries.retry_jobs("jobs", [(7, 1)], fresh=False, checks_steps=True, should_warn=True)
+    assert play(retrying, gone, gone, queue_still_exists)[0] == []
 
 
 def test_dead_jobs_are_retried_until_there_are_no_more_or_enough() -> None:
     pages = [{"offset": 0, "count": n, "retried": [[0, n, 50_000]]} for n in (2_000, 4)]
     plan, children = {"runs": [], "forgotten": None}, [{"dependents": []}] * retries.WARNED_MAX
-    again, asked = play(retries.retry_dead("jobs", None), plan, pages[0], plan, pages[1], *children)
+    retry_dead = partial(retries.retry_dead, "jobs", fresh=False, once=None, checks_steps=True)
+    again, asked = play(retry_dead(None), plan, pages[0], plan, pages[1], *children)
     assert again == [(50_000, 2_000), (50_000, 4)]
     assert [each.args["limit"] for each in asked[:4]] == [2_000] * 4
     nothing = {"offset": None, "count": 0, "retried": []}
-    assert play(retries.retry_dead("jobs", 3), plan, nothing)[1][1].args["limit"] == 3
+    assert play(retry_dead(3), plan, nothing)[1][1].args["limit"] == 3
 
 
 def test_messages_are_moved_until_there_are_no_more_or_enough() -> None:
