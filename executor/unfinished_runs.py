@@ -18,7 +18,6 @@ from hashlib import sha256
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from ..capture.code.script import list_cells
 from ..client.connection.forks import after_fork_in_child
 from ..common.warnings import warn_once
 
@@ -133,6 +132,8 @@ def _get_shell() -> Any:
 
 def _name_script(study: Path) -> str:
     """Return what tells this script from others: the cell, the path from the study, or else the command line."""
+    from ..capture.code.script import list_cells  # Imported late, so that a private broker starts sooner.
+
     if cells := list_cells():
         return cells[-1]
     if path := getattr(sys.modules.get("__main__"), "__file__", None):
