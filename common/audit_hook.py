@@ -4,8 +4,6 @@ import sys
 from collections.abc import Callable, Iterable
 from typing import Any, Final
 
-REQUEST_EVENT: Final = "penstock.request"  # A client raises this event, so that the record of a call shows its use.
-
 Listener = Callable[[str, tuple[Any, ...]], None]
 
 _listeners: Final[dict[str, list[Listener]]] = {}

@@ -5,6 +5,8 @@ from enum import StrEnum
 from functools import lru_cache
 from typing import Final, NamedTuple
 
+from .limits import DELAY_MAX_MS
+
 # A worker saves a value with this name if its code differs from the fingerprint in the job's header REUSE, or if a
 # declared file of a study has changed. Neither the job's result nor its saved values are then reused.
 # The value is then true. A false value only keeps a study from deleting the saved value INPUTS when the job is done.
@@ -13,6 +15,8 @@ SAVED_TYPES: Final = "penstock.types"  # The saved value that describes the type
 # The saved value with the record of the files and other inputs that a job has used. A small result of a command of
 # `job run --resume` has the record under this key instead.
 INPUTS: Final = "penstock.inputs"
+REQUEST_EVENT: Final = "penstock.request"  # A client raises this audit event, so that a record shows its use.
+ANY_AGE_MS: Final = DELAY_MAX_MS  # `reuse=True` takes any result that the queue still has.
 TESTING_WORKER: Final = "penstock-testing"  # The worker of `penstock.testing` compares fingerprints as a pool does.
 # The argument of `append` for the calls of a study. It says what becomes of the values that earlier jobs have saved.
 SAVED_VALUES: Final = "saved_values"

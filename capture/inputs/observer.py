@@ -18,7 +18,8 @@ from types import FrameType
 from typing import Any, Final
 from urllib.parse import unquote
 
-from ...common.audit_hook import REQUEST_EVENT, listen
+from ...common.audit_hook import listen
+from ...protocol.reuse import REQUEST_EVENT
 from ...sources.ambient import VOLATILE
 from ...sources.modules import attributes_of, codes_in
 from ..code.variables import (

@@ -11,7 +11,6 @@ A *key* is a tuple of a module's name and the attributes or items that lead to a
 import ast
 import collections
 import dataclasses
-import inspect
 import sys
 from collections.abc import Collection, Iterator, Mapping
 from functools import lru_cache
@@ -19,6 +18,7 @@ from itertools import takewhile
 from types import FunctionType, ModuleType, SimpleNamespace
 from typing import Final
 
+from ...common.signatures import read_signature
 from ...sources.modules import attributes_of, find_user_modules
 from ..code.keys import CALLED, MISSING, Key, has_identity, value_at
 from ..code.script import pairs_in, split_dotted_name, top_level
@@ -218,8 +218,8 @@ def _list_parameters(function: object) -> list[str]:
     if not callable(function) or not is_own_module(getattr(function, "__module__", None)):
         return []
     try:
-        parameters = inspect.signature(function).parameters.values()
-    except TypeError, ValueError, NameError:  # There is no signature, or an annotation cannot be evaluated.
+        parameters = read_signature(function).parameters.values()
+    except TypeError, ValueError:  # There is no signature.
         return []
     return [parameter.name for parameter in parameters if parameter.kind <= parameter.POSITIONAL_OR_KEYWORD]
 

@@ -23,6 +23,7 @@ from ...client.jobs.commands import COMMANDS_QUEUE
 from ...client.large.stubs import read_inline
 from ...client.reuse.update_history import UpdateHistory
 from ...client.session.request import Request
+from ...common.durable_file import write_durably
 from ...common.errors import InvalidArgument
 from ...common.warnings import warn
 from ...protocol import values, wire
@@ -70,12 +71,7 @@ class DeclaredFiles:
         """Record that the jobs from this offset on see the present files."""
         _, latest_digests = self._versions[-1]
         if self._digests != latest_digests:
-            draft = self._path.with_suffix(".draft")
-            with draft.open("w") as file:
-                json.dump([*self._versions, (next_offset, self._digests)], file)
-                file.flush()
-                os.fsync(file.fileno())
-            draft.replace(self._path)
+            write_durably(self._path, json.dumps([*self._versions, (next_offset, self._digests)]).encode())
 
 
 def _digest_files(study: Path, paths: Sequence[str]) -> dict[str, str]:

@@ -13,9 +13,9 @@ from collections.abc import Callable, Mapping, Sequence
 from sys import audit
 from typing import Any
 
-from ...common.audit_hook import REQUEST_EVENT
 from ...common.errors import Closed, InvalidArgument, PenstockError
 from ...common.sockets.shared_context import ContextShare
+from ...protocol.reuse import REQUEST_EVENT
 from ..session.merging import Submission
 from ..session.request import OneWayRequest, Request
 from ..session.session import READY

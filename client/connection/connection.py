@@ -20,8 +20,8 @@ from collections.abc import Callable, Mapping, Sequence
 from sys import audit
 from typing import Any
 
-from ...common.audit_hook import REQUEST_EVENT
 from ...common.errors import Closed, PenstockError
+from ...protocol.reuse import REQUEST_EVENT
 from ..session.merging import Submission
 from ..session.request import OneWayRequest, Request
 from ..session.session import READY

@@ -7,11 +7,10 @@ from typing import Any, Final
 from ...common.errors import InvalidArgument, shown
 from ...common.library_values import to_built_in
 from ...common.units import Duration, duration_ms
-from ...protocol.limits import DELAY_MAX_MS
 from ...protocol.queue_options import Options
+from ...protocol.reuse import ANY_AGE_MS
 from ..types.checks import check_list
 
-ANY_AGE_MS: Final = DELAY_MAX_MS  # `reuse=True` takes any result that the queue still has.
 _DEFAULTS: Final = Options()
 
 

@@ -30,7 +30,7 @@ from ...protocol.headers import (
 from ...protocol.job_needs import NEED_OPTIONS, pack_needs
 from ...protocol.markers import is_task
 from ...protocol.message_options import PROPERTIES
-from ..jobs.reuse_options import ANY_AGE_MS
+from ...protocol.reuse import ANY_AGE_MS
 from ..types.checks import check_list, is_frame
 from ..types.guesses import list_options, refuse_option
 from ..types.headers import Header, build_header, copy_nested, with_parent_ids

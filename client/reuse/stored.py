@@ -22,12 +22,11 @@ from ...protocol.bundles import NO_USER
 from ...protocol.headers import NEEDS, SEEDS, TASK, TIME_LIMIT
 from ...protocol.job_needs import NOTHING
 from ...protocol.message_options import PROPERTIES
-from ...protocol.reuse import INPUTS, LOOKUPS_MAX, OTHER_CODE, Stored, pack_seeds
+from ...protocol.reuse import ANY_AGE_MS, INPUTS, LOOKUPS_MAX, OTHER_CODE, Stored, pack_seeds
 from ..connection.base_connection import BaseConnection
 from ..connection.steps import AllOf, Steps
 from ..jobs.completions import fetch_current_cursor
 from ..jobs.other_code import accept_reused
-from ..jobs.reuse_options import ANY_AGE_MS
 from ..jobs.spec import JobSpec, Reuse
 from ..jobs.submit import JOIN, Batch
 from ..messages.in_order import args_of

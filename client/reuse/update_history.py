@@ -17,6 +17,7 @@ import msgpack
 from ...capture.inputs.checks import InputCheck, Viewpoint
 from ...capture.inputs.record import OUTPUTS, WHOLE_OUTPUTS, WRITTEN, Record, status_of
 from ...capture.inputs.updated_file import UPDATES, UpdatedFile, Version
+from ...common.durable_file import write_durably
 from ...common.system import system
 from ...common.warnings import warn, warn_once
 from ...protocol.job_status import UNFINISHED, JobStatus
@@ -213,12 +214,8 @@ class UpdateHistory:
             (path.removeprefix(prefix), [*file.versions.items()], [*file.lost], [*file.doubted], file.stamp)
             for path, file in self._files.items()
         ]
-        draft = self._path.with_suffix(".draft")
+        data = msgpack.packb((self._queue.incarnation, self._end, rows), unicode_errors="surrogateescape")
         try:
-            with draft.open("wb") as stream:
-                msgpack.pack((self._queue.incarnation, self._end, rows), stream, unicode_errors="surrogateescape")
-                stream.flush()
-                os.fsync(stream.fileno())
-            draft.replace(self._path)
+            write_durably(self._path, data)
         except OSError as error:  # Stored results can be read even on a full disk.
             warn_once(f"the study cannot note which updates its output files have lost: {error}")

@@ -22,7 +22,6 @@ from ...common.errors import InvalidArgument, PermissionDenied
 from ...protocol.headers import BUNDLE
 from ...protocol.log_lines import NOTE
 from ..tasks.current_job import Running
-from .recorded_calls import is_recording
 
 log = logging.getLogger("penstock")
 
@@ -144,12 +143,12 @@ class ProgramStates:
             running.doubts += (text,)
 
     @contextmanager
-    def initializing(self) -> Iterator[None]:
+    def initializing(self, is_recorded: bool) -> Iterator[None]:
         """Observe the executor's initializer, which runs in this block."""
         with ExitStack() as stack:
             if self._receiver is not None:
                 stack.enter_context(self._receiver.initializing())
-            draws = stack.enter_context(closing(DrawWatch(is_call=False))) if is_recording() else None
+            draws = stack.enter_context(closing(DrawWatch(is_call=False))) if is_recorded else None
             yield
             if draws is not None:
                 initializer_draws.extend(draws.list_drawn())

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from ...common.errors import InvalidArgument, PermissionDenied
 from ...protocol import values
 from ...protocol.bundles import Reference, reference_in
-from ...protocol.headers import BUNDLE, STATE
+from ...protocol.headers import BUNDLE, RECORDED, STATE
 from ...sources.frozen import FrozenModules
 from ..process.read_files import ReadFiles
 from ..tasks.current_job import Running, running_call
@@ -240,7 +240,7 @@ class Programs:
         if self.entered is not None and self.failures is None and type(state := running.headers.get(STATE)) is str:
             self._states.start_comparison(running, state, fetch, may_see_libraries=True)
         try:
-            with self._states.initializing():
+            with self._states.initializing(is_recorded=RECORDED in running.headers):
                 initializer()
         except BaseException as error:
             return error

@@ -23,7 +23,7 @@ NOT_PRODUCT = {"benchmarks", "docs", "examples", "tests"}
 # With these variables, one process of Penstock informs another process that it starts. Users neither set nor read them.
 INTERNAL = re.compile(
     r"PENSTOCK_("
-    r"POOL(_CODE|_CONFINEMENT|_HANDOVER|_IS_CONFINED|_JOURNAL|_TMPDIR)?"  # a pool
+    r"POOL(_CODE|_CONFINEMENT|_DIGESTS|_HANDOVER|_IS_CONFINED|_JOURNAL|_TMPDIR)?"  # a pool
     r"|WATCHER|PLACES|LENDER_QUEUES"  # the ranks of a pool
     r"|MPI_IS_OPTIONAL|NODE_LOG|STEP_HOLDS_NO_CPUS"  # the process that starts a pool
     r"|SETUP(_FILES|_PATH|_WARNINGS)?|OF_SETUP|(LIBRARY_)?PATH_BEFORE_SETUP|SOURCED"  # an executor's `setup`

@@ -18,10 +18,14 @@ def compute(directory, name, given, size):
 def work(directory, name, given=None, size=0, ballast=b"", reads=False, saves=False):
     with open(f"{directory}/calls", "a") as file:
         file.write(f"{name}\n")
-    saved = penstock.current_job().step("compute", compute, directory, name, given, size) if saves else None
+
+    def run():
+        return compute(directory, name, penstock.current_job().parent_results() if reads else given, size)
+
+    saved = penstock.current_job().step("compute", run) if saves else None
     if os.path.exists(f"{directory}/broken-{name}"):
         raise ValueError(f"{name} is broken")
-    return saved or compute(directory, name, penstock.current_job().parent_results() if reads else given, size)
+    return saved or run()
 
 
 def declare(name, queue, function=work, **options):
