@@ -1,7 +1,7 @@
 """The digests by which a program tells whether a shared pool still has the environment of a stored result.
 
 A pool reports them to the broker, which passes them on with each lookup. The pool's workers put its `PoolDigests` into
-their records. All variables share one digest, because that of a single variable would let users guess a weak password.
+their records. All variables share one digest, because a digest for each would let users guess a weak password.
 """
 
 import os

@@ -23,6 +23,6 @@
 | `record` | defines the format of that record |
 | `unchecked` | names what cannot be checked, such as a server, and what the user can declare |
 | `checks` | checks whether the recorded inputs have changed |
-| `shared_pools` | compares the recorded variables, libraries and settings with those of a queue's pools |
+| `shared_pools` | checks whether a queue's pools still have the recorded variables, libraries and settings |
 | `declared_files` | keeps the digests of the files that a study declares |
 """

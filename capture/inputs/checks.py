@@ -136,8 +136,10 @@ class InputCheck:
         # List the calls that have written each of the other files.
         writers_by_path = dict[str, list[_Writer]]()
         for position, data in enumerate(packed):
+            if not verdicts[position].outputs:
+                continue
             record = records[data]
-            for kind, name, state in record.inputs if verdicts[position].outputs else ():
+            for kind, name, state in record.inputs:
                 is_open_question = kind in WHOLE_OUTPUTS and name not in updates[position]
                 if is_open_question and not self._is_out_of_sight(record, kind, name):
                     writer = _Writer(position, Version(kind, state), self._is_unchanged(record, kind, name, state))
@@ -226,7 +228,7 @@ class InputCheck:
     def _compare_with_program(self, record: Record) -> str:
         """Return the label of a variable, a library or a setting in which this program differs from a record, or ""."""
         for kind, name, state in record.inputs:
-            # The program's variables say nothing about those of a shared pool.
+            # The program's variables say nothing about a shared pool's variables.
             is_compared = kind == LIBRARY or (self._view.is_local and is_from_environment(kind, name))
             if is_compared and not self._is_same(kind, name, state):
                 return self._label(kind, name)

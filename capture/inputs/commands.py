@@ -142,7 +142,7 @@ class CommandSearch:
     def scan_programs(self, environment: Mapping[Any, Any]) -> None:
         """Scan the user's compiled programs among the paths, and add the files and shared libraries that they need.
 
-        Only the user's own libraries count. `is_data` is false for those of the system and of installed packages.
+        Only the user's own libraries count. `is_data` is false for system libraries and installed packages.
         `environment` is that of the command.
         """
         search_path = _library_directories(environment, [*self._argv, *self.scripts.values()], self._directories)

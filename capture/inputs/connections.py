@@ -27,7 +27,7 @@ class Connections:
     """The open sockets. TLS moves a descriptor to another object, so they are recognized by descriptor and inode."""
 
     def __init__(self) -> None:
-        """Start with the network connections that exist already, such as those of imported modules."""
+        """Start with the network connections that exist already, which imported modules may have opened."""
         self._inodes: dict[int, int] = {}  # by descriptor
         self._other_sockets: dict[int, int] | None = None  # those from before a driver has connected
         self._unseen_drivers = _COMPILED_DRIVERS | (sys.modules.keys() & PYTHON_DRIVERS)

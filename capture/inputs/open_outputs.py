@@ -21,7 +21,7 @@ class OpenOutputs:
     """The files that the user's code has opened for writing, and has not closed. Thread-safe."""
 
     def __init__(self) -> None:
-        """Start with the files that are open already, such as those of imported modules."""
+        """Start with the files that are open already, which imported modules may have opened."""
         self.first_sizes: dict[str, int] = {}  # the size of each file when it was opened
         self._buffers: dict[str, weakref.WeakSet[io.IOBase]] = {}  # the objects of the files that have stayed open
         self._emptied: set[str] = set()
@@ -62,7 +62,7 @@ class OpenOutputs:
 
 
 def _find_open_outputs() -> list[io.FileIO]:
-    """Return the files with the user's data that are open for writing, except those of `logging`."""
+    """Return the files with the user's data that are open for writing, except the log files of `logging`."""
     objects = gc.get_objects()
     handlers = [handler for handler in objects if issubclass(type(handler), logging.StreamHandler)]
     log_names = [getattr(handler.stream, "name", None) for handler in handlers]

@@ -1,4 +1,4 @@
-"""Compares the variables, libraries, time zone and encoding of a record with those of the pools of a shared broker.
+"""Checks whether a shared pool still has the variables, libraries, time zone and encoding of a record.
 
 A result holds if one of the pools that could run its call still has all of them, since that pool would give it again.
 """
@@ -56,8 +56,9 @@ def _compare_pool(record: Record, pool: RunningPool, sent: Collection[str]) -> s
     if recorded.encoding != pool.digests.encoding:
         return "the default encoding of the pool"
 
-    has_other_variables = recorded.variables != pool.digests.variables
-    if names := list_pool_variables(record, sent) if has_other_variables else ():
+    if recorded.variables == pool.digests.variables:
+        return ""
+    if names := list_pool_variables(record, sent):
         return f"the environment of the pool, from which the calls read {names[0]}"
     return ""
 

@@ -29,7 +29,7 @@ def digest_tree(tree: Tree | None) -> bytes:
 
 
 def _walk(directory: str) -> Iterator[tuple[str, os.stat_result]]:
-    """Yield the regular files below a directory, except those of Python and of studies, and those out of reach."""
+    """Yield the regular files below a directory. Skip Python's caches, studies and unreadable directories."""
     if os.path.basename(directory) == "__pycache__" or is_of_study(directory):
         return
     with suppress(OSError), os.scandir(directory) as entries:

@@ -50,7 +50,7 @@ class UpdatedFile:
     """The versions of one file by the offsets of their jobs, and the offsets of the jobs whose updates it lacks.
 
     `doubted` has the jobs after which somebody else has changed the file, so that their updates may or may not be
-    there. `stamp` is that of the file when it was last compared.
+    there. `stamp` is the file's stamp at the last comparison.
     """
 
     versions: dict[int, Version] = field(default_factory=dict)
@@ -64,7 +64,7 @@ class UpdatedFile:
         self.stamp = None
 
     def has_shrunk(self, versions: dict[int, Version]) -> bool:
-        """Return whether one of these newer versions is smaller, as when a library has created the file anew."""
+        """Return whether one of these newer versions is smaller, as when a library has created the file again."""
         old_size = max((version.size for version in self._list_kept().values()), default=0)
         return any(version.kind == UPDATED and version.size < old_size for version in versions.values())
 
@@ -87,15 +87,15 @@ class UpdatedFile:
                 self.doubted.clear()
             return
 
-        kept = self._list_kept()
+        present_versions = self._list_kept()
         if not size:
             self.lost |= self.versions.keys()
             self.doubted.clear()
-        elif has_unknown_writer and size >= max((version.size for version in kept.values()), default=0):
+        elif has_unknown_writer and size >= max((version.size for version in present_versions.values()), default=0):
             self._add_present_version(path)
         else:
-            missing = {offset for offset, version in kept.items() if not version.is_contained_in(path)}
-            is_log = all(kept[offset].kind == APPENDED for offset in missing)
+            missing = {offset for offset, version in present_versions.items() if not version.is_contained_in(path)}
+            is_log = all(present_versions[offset].kind == APPENDED for offset in missing)
             (self.doubted if may_doubt and not is_log else self.lost).update(missing)
 
     def accept(self, path: str) -> None:

@@ -18,7 +18,7 @@ from .imports import when_imported
 _HEADER_BYTES: Final = object.__basicsize__  # The header of an object has its reference count.
 
 _state_readers: Final[dict[str, Callable[[], object]]] = {}  # by the package of each generator that has been imported
-_watches: Final[list[DrawWatch]] = []  # those of the running calls
+_watches: Final[list[DrawWatch]] = []  # the watches of the running calls
 _torch_seeds: Final[list[int]] = []  # the seed that PyTorch's generator had last, once there is one
 # The packages whose generators were seeded outside the calls, as on import, and those that calls have seeded.
 seeded_by_worker: Final[set[str]] = set()

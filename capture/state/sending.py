@@ -604,7 +604,7 @@ def _find_assigned_keys() -> set[Key]:
 
 
 def _list_steady_parts(key: Key, reach: Reach, assigned: set[Key]) -> list[Key]:
-    """Return the key of a reached value, or only those of its steady parts if it varies between processes.
+    """Return the key of a reached value, or the keys of its steady parts if it varies between processes.
 
     Whatever the script has `assigned` is steady. A further global that the calls write is left out.
     """

@@ -119,7 +119,7 @@ def _search(key: Key, *identity: int) -> frozenset[Key]:
 
 
 def _collect(key: Key, code: VaryingCode, results: dict[Key, set[Key]]) -> set[Key]:
-    """Return the steady parts of a global. `results` has those of the globals that this search has visited."""
+    """Return the steady parts of a global. `results` caches them for each global that this search has visited."""
     if key in results:
         return results[key]
     results[key] = set()  # A definition may read the global that it defines.
