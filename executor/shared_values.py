@@ -15,7 +15,8 @@ from ..capture.code.bundle import digest_of
 from ..client.code.kept import CodeStore
 from ..client.connection.connection import Connection
 from ..client.large.files import STUDY_BYTES, Files, checksum_of, files_of, sample_of
-from ..protocol.large_values import INLINE_BYTES, LARGE_BYTES, Buffer
+from ..protocol.buffers import Buffer
+from ..protocol.large_values import INLINE_BYTES, LARGE_BYTES
 
 if TYPE_CHECKING:
     from ..capture.objects.pickling import Pickled

@@ -1,11 +1,11 @@
 """The entries of the replicated log, their checksummed disk format, and Raft's persistent state."""
 
 import struct
-import zlib
 from typing import Any, NamedTuple
 
 import msgpack
 from msgpack import Packer
+from zlib_ng.zlib_ng import crc32  # It computes the same checksums as zlib, ten times as fast.
 
 from ..protocol.users.audit import Act
 from .commands import CODES, KINDS, WITH_LATE_FIELD, Command, Noop
@@ -75,12 +75,12 @@ def encode(entry: Entry) -> bytes:
 
     packed_fields = Packer().pack(fields)
     prefix = _INDEXED_HEADER.pack(entry.index, entry.term, entry.stamp_ms, len(packed_fields)) + packed_fields
-    checksum = zlib.crc32(entry.payload, zlib.crc32(prefix))
+    checksum = crc32(entry.payload, crc32(prefix))
     # Leave out the first 8 bytes, the index, which is checksummed but not stored.
     return b"".join((_CHECKSUM.pack(checksum), prefix[8:], entry.payload))
 
 
-def verify(index: int, raw: bytes) -> None:
+def verify(index: int, raw: bytes | memoryview) -> None:
     """Check an encoded entry against its checksum, and raise CorruptEntry if it is damaged."""
     if not raw:
         raise CorruptEntry(index, "its record in the journal is damaged, or all its bytes are gone")
@@ -88,15 +88,15 @@ def verify(index: int, raw: bytes) -> None:
         raise CorruptEntry(index, f"it has {len(raw)} bytes, less than its fixed header")
 
     # The checksum covers the entry's index and all bytes after the checksum itself.
-    actual_checksum = zlib.crc32(memoryview(raw)[_CHECKSUM.size :], zlib.crc32(index.to_bytes(8, "big")))
+    actual_checksum = crc32(memoryview(raw)[_CHECKSUM.size :], crc32(index.to_bytes(8, "big")))
     if actual_checksum != _CHECKSUM.unpack_from(raw)[0]:
         raise CorruptEntry(index, "the checksum does not match")
 
 
-def payload_of(index: int, raw: bytes) -> bytes:
-    """Return only the payload of an encoded entry. Raises CorruptEntry if the entry is damaged."""
+def payload_of(index: int, raw: bytes | memoryview) -> bytes:
+    """Return a copy of the payload of an encoded entry. Raises CorruptEntry if the entry is damaged."""
     verify(index, raw)
-    return raw[_HEADER_BYTES + _HEADER.unpack_from(raw, _CHECKSUM.size)[2] :]
+    return bytes(raw[_HEADER_BYTES + _HEADER.unpack_from(raw, _CHECKSUM.size)[2] :])
 
 
 def payload_start(raw: bytes) -> int:

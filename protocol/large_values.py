@@ -17,6 +17,7 @@ import msgpack
 
 from ..common.errors import InvalidArgument, NotFound, TooLarge
 from ..common.units import size_text
+from .buffers import Buffer
 from .headers import VALUES
 
 LARGE_BYTES: Final = 128 << 10  # A value of at least this size is stored only once if several calls use it.
@@ -30,6 +31,8 @@ STUB: Final = 86  # The msgpack extension code of a stub ("V" in ASCII).
 NEEDLE: Final = VALUES.encode()  # Every payload that names a value contains these bytes.
 MARK: Final = bytes([STUB]) + NEEDLE + b"\0"
 MARK_OFFSET: Final = 5  # The position of MARK in a stub, after the extension's type byte and length.
+MARK_END: Final = MARK_OFFSET + len(MARK)
+SEARCHED_BYTES: Final = 256  # Searching this many bytes takes as long as calling `is_stub`.
 MISSING: Final = "the broker lacks the large value"  # The start of the error's message. Clients match this text.
 # The operations whose replies may have stubs if the request has the argument `inline_max`.
 OPS_WITH_STUBS: Final = frozenset({"job_result", "call", "outcomes", "job_saved"})
@@ -44,7 +47,6 @@ class Ref(NamedTuple):
 
 
 type Piece = bytes | Ref
-type Buffer = bytes | bytearray | memoryview
 
 
 class InPieces(NamedTuple):
@@ -68,8 +70,8 @@ class InPieces(NamedTuple):
         return b"\xc6" + min(size, 2**32 - 1).to_bytes(4, "big")
 
 
-def is_stub(data: bytes) -> bool:
-    return data.startswith(MARK, MARK_OFFSET)
+def is_stub(data: Buffer) -> bool:
+    return data[MARK_OFFSET:MARK_END] == MARK
 
 
 def pack_stub(pieces: Iterable[Piece]) -> bytes:
@@ -78,13 +80,11 @@ def pack_stub(pieces: Iterable[Piece]) -> bytes:
     return b"\xc9" + (len(data) - 1).to_bytes(4, "big") + data
 
 
-def pieces_of(stub: bytes) -> list[Piece]:
+def pieces_of(stub: Buffer) -> list[Piece]:
     """Return the pieces of a stub. Raises InvalidArgument if it is malformed."""
     try:
         # After MARK comes a msgpack list, whose items are either bytes or [id, size].
-        pieces = [
-            piece if type(piece) is bytes else Ref(*piece) for piece in msgpack.unpackb(stub[MARK_OFFSET + len(MARK) :])
-        ]
+        pieces = [piece if type(piece) is bytes else Ref(*piece) for piece in msgpack.unpackb(stub[MARK_END:])]
         refs = refs_in(pieces)
         # A valid stub has at least one reference, and all references are well-formed.
         if refs and all(ID.fullmatch(id) and type(size) is int and size > 0 for id, size in refs):
@@ -103,18 +103,24 @@ def size_of(pieces: Sequence[Piece]) -> int:
     return sum([piece.size if isinstance(piece, Ref) else len(piece) for piece in pieces])
 
 
-def inline_size(data: bytes) -> int:
+def inline_size(data: Buffer) -> int:
     """Return the size of a body or, if it is a stub, the size of its inline form."""
     try:
-        return size_of(pieces_of(data)) if data.startswith(MARK, MARK_OFFSET) else len(data)
+        return size_of(pieces_of(data)) if data[MARK_OFFSET:MARK_END] == MARK else len(data)
     except InvalidArgument:  # An earlier release has stored these bytes.
         return len(data)
 
 
-def total_inline_size(bodies: Sequence[bytes]) -> int:
-    """Return the sum of `inline_size`. For many small bodies, one search for a stub saves a call for each."""
-    size = sum(map(len, bodies))
-    return size if size < 1 << 20 and MARK not in b"".join(bodies) else sum(map(inline_size, bodies))
+def total_inline_size(bodies: Sequence[Buffer]) -> int:
+    """Return the sum of `inline_size`."""
+    return sum(map(inline_size, bodies)) if may_have_stubs(bodies) else sum(map(len, bodies))
+
+
+def may_have_stubs(bodies: Sequence[Buffer]) -> bool:
+    """Return False if none of the bodies is a stub. For many small bodies, one search saves a call for each."""
+    if sum(map(len, bodies)) < SEARCHED_BYTES * len(bodies):
+        return MARK in b"".join(bodies)
+    return any(map(is_stub, bodies))
 
 
 def ids_in(data: bytes) -> list[str]:

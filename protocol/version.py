@@ -34,6 +34,7 @@ PROTOCOLS: Final = {
 PROTOCOL: Final = max(PROTOCOLS)
 OLDEST_PROTOCOL: Final = 7  # A broker accepts no changes until all its nodes support this protocol.
 FRAMES_PROTOCOL: Final = 7  # Sends large entries between nodes in small frames.
+CHAINS_PROTOCOL: Final = 8  # Lets clients send large bodies as frames of their own.
 KEEPING_PROTOCOL: Final = 8  # Keeps results by size, remembers the finished times of schedules, and has unique keys.
 
 # The state machine needs the following protocols to replay the log entries that earlier releases have stored.

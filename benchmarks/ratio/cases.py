@@ -44,6 +44,13 @@ CASES: dict[str, Case] = {
     "task_jobs": Case(("task_jobs", "50000"), program="submitted.py"),
     "dataclass_jobs": Case(("dataclass_jobs", "20000"), program="submitted.py"),
     "typed_relay": Case(("30000",), program="typed_relay.py"),
+    "large_jobs": Case(("mpi", "1000", "single"), program="large_bodies.py"),
+    "large_plain_jobs": Case(("plain", "1000", "single"), program="large_bodies.py"),
+    "large_calls": Case(("executor", "1000", "single"), program="large_bodies.py"),
+    "large_async": Case(("asyncio", "1000", "single"), program="large_bodies.py"),
+    "large_encrypted": Case(("batch", "1000", "encrypted"), program="large_bodies.py"),
+    "large_replicated": Case(("batch", "1000", "three"), program="large_bodies.py"),
+    "large_messages": Case(("messages", "256", "single"), program="large_bodies.py"),
     "executor_calls": Case(("executor_calls", "10000"), program="submitted.py"),
     "pickled_calls": Case(("pickled_calls", "5000"), program="submitted.py"),
     "local_calls": Case(("local_calls", "5000"), program="submitted.py"),
@@ -61,7 +68,7 @@ CASES: dict[str, Case] = {
 }
 DEFAULT = (
     "publish", "publish_batches", "consume", "pipeline", "latency", "senders", "task_jobs", "executor_calls",
-    "local_calls", "commands", "first_result", "dataclass_jobs", "typed_relay",
+    "local_calls", "commands", "first_result", "dataclass_jobs", "typed_relay", "large_jobs",
 )  # fmt: skip
 
 

@@ -25,6 +25,7 @@ from ...common.sockets.curve import KeyPair, raw
 from ...common.sockets.listening import CannotListen, bind
 from ...common.text.endpoints import parse
 from ...protocol import wire
+from ...protocol.limits import PAYLOAD_FRAMES_MAX
 from ..config import Limits
 from ..node.outbox import Frames, Message
 from ..node.turn_context import READERS, Counters
@@ -42,7 +43,8 @@ NOBLOCK = int(zmq.NOBLOCK)
 NOBLOCK_SNDMORE = int(zmq.NOBLOCK | zmq.SNDMORE)
 POLLIN = int(zmq.POLLIN)
 HEARTBEAT_MS = 10_000
-COPY_MAX = 4 << 20  # A larger reply is not copied, because that would delay the heartbeats to the replicas.
+COPY_MAX = 256 << 10  # A larger reply is not copied. For a smaller one, copying is faster than tracking the buffer.
+USUAL_FRAMES = 3  # A request has more frames only if its payload is spread over several.
 # The name of the ZeroMQ message property that holds the number which `ConnectionGate` assigned to the connection.
 NUMBER = b"User-Id"
 PEER = "Peer-Address"
@@ -286,17 +288,7 @@ class ClientSocket:
             number = route_frame.get(NUMBER)
             connection = connections[number] if number in connections else self._register_connection(route_frame)
 
-            frame = route_frame
-            frames = []
-            read_bytes = 0
-            while frame.more:
-                # `Frame.more` is faster than asking the socket whether more frames follow.
-                frame = receive(NOBLOCK, copy=False)
-                frames.append(frame.bytes)
-                length = len(frame.bytes) + connection.seal_bytes
-                header_bytes = 2 if length < 256 else 9  # The size of a ZeroMQ frame header on the wire.
-                read_bytes += header_bytes + length
-
+            frames, read_bytes = self._read_request(route_frame, connection.seal_bytes)
             size += read_bytes
             connection.arrival.read_bytes += read_bytes
             connection.arrival.read_count += 1
@@ -316,6 +308,27 @@ class ClientSocket:
         if self._reads_new_first and flow.lines and size < bytes_max:
             received += flow.take(messages_max, bytes_max - size)
         return received
+
+    def _read_request(self, frame: zmq.Frame, seal_bytes: int) -> tuple[Frames, int]:
+        """Return the frames that follow a request's route, and their size on the wire.
+
+        If the payload has several frames, they are joined with a single copy.
+        """
+        receive = self._socket.recv
+        frames: list[Any] = []
+        read_bytes = count = 0
+        while frame.more:  # This is faster than asking the socket whether more frames follow.
+            frame = receive(NOBLOCK, copy=False)
+            count += 1
+            # A view saves a copy, but would take too much memory for countless tiny frames.
+            data = frame.bytes if count <= USUAL_FRAMES or count > 2 + PAYLOAD_FRAMES_MAX else frame.buffer
+            frames.append(data)
+            length = len(data) + seal_bytes
+            read_bytes += length + (2 if length < 256 else 9)  # These are the sizes of ZeroMQ's frame headers.
+
+        if USUAL_FRAMES < count <= 2 + PAYLOAD_FRAMES_MAX:  # The node refuses a request with still more frames.
+            frames[2:] = [b"".join(frames[2:])]
+        return frames, read_bytes
 
     def _take_postponed_in_turn(self, messages_max: int, bytes_max: int) -> tuple[list[Message], int, int]:
         """Take the postponed requests that go before the new ones.

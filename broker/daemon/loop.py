@@ -51,7 +51,7 @@ from .peer_io import PeerIo
 from .settings import Settings
 from .signals import Signals
 from .startup import connect_to_peers, make_node, read_data
-from .system import tell_systemd
+from .system import keep_freed_memory, tell_systemd
 
 __all__ = ["StartError", "serve"]
 
@@ -70,6 +70,7 @@ def serve(config: Config, source: str | None = None, is_private: bool = False, g
     stop, since the contents of the disk are unknown after a failed write.
     """
     raise_file_limit()
+    keep_freed_memory()
     with contextlib.ExitStack() as exit_stack:
         daemon = Daemon(config, source, exit_stack, is_private)
         if guests is not None:
@@ -136,6 +137,7 @@ class Daemon:
 
         # Set up the periodic tasks and the warnings.
         now_ms = self._flush_ms = self._next_check_ms = self.clock.now_ms()
+        self._turn_bytes = config.limits.heard_bytes
         self.gc_schedule = exit_stack.enter_context(GcSchedule(now_ms))
         addresses = {} if self.peer_io is None else self.peer_io.transport.addresses
         self._cluster_log = ClusterLog(self.node.raft, addresses, self.node.surroundings.refusals, now_ms)
@@ -178,10 +180,9 @@ class Daemon:
         lost: list[bytes] = []  # The connections that turned out to be closed in the previous turn.
         while not self.signals.stopping:
             limits = self.settings.config.limits
-            # Wait for requests, unless lost connections must be handled. The `heard_` limits bound how much one turn
-            # reads.
+            # Wait for requests, unless lost connections must be handled. Two limits bound how much one turn reads.
             received_max = 0 if node.pauses_requests else limits.heard_max
-            received = client_socket.receive(_no_wait if lost else self._wait_ms, received_max, limits.heard_bytes)
+            received = client_socket.receive(_no_wait if lost else self._wait_ms, received_max, self._turn_bytes)
 
             now_ms = clock.now_ms()
             # Detect changes of the wall clock and suspensions of the machine.
@@ -327,6 +328,7 @@ class Daemon:
         if now_ms >= self._next_check_ms:
             self._next_check_ms = now_ms + CHECK_INTERVAL_MS
             self.store.check_in_place()
+            self._turn_bytes = self.store.commits.limit_turn(self.settings.config.limits.heard_bytes)
             self._audit_hash.log_if_due(now_ms, self.node.context.state.audit, self.node.raft.log.commit)
             self.store.reserve.maintain()
             self._files.write_outstanding()
@@ -388,6 +390,7 @@ class Daemon:
             self.node.change_limits(self.settings.limits)
             self.node.declared = self.settings.declared
             self.client_socket.change_limits(self.settings.config.limits)
+            self._turn_bytes = self.store.commits.limit_turn(self.settings.config.limits.heard_bytes)
             self.store.turn_bytes_max = self.settings.turn_bytes_max
             self.store.flush()
             self.store.grow()

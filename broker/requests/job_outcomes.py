@@ -13,7 +13,7 @@ from typing import Any, Final
 from ...common.errors import TooLarge
 from ...protocol.large_values import MARK, inline_size
 from ...protocol.limits import ANSWER_BYTES, OFFSET_MAX, REASON_LISTED_MAX
-from ...protocol.wire import pack_payload, unpack_payload
+from ...protocol.wire import mentions, pack_payload, unpack_views
 from ..queues.message_ranges import Outcome
 from ..queues.queue import Queue
 from ..queues.ranges import RangeSet
@@ -169,8 +169,8 @@ def _scan_outcomes(
             parts += added
             size_max -= sum([part.bounds.size(part.start, part.end) for part in added if part.bounds is not None])
             # The bytes MARK show that a body may refer to large values, which are stored separately but count as well.
-            if state.values.count and added and MARK in added[0].payload:
-                size_max -= sum(map(inline_size, unpack_payload(join_payload(added))[0]))
+            if state.values.count and added and mentions(added[0].payload, MARK):
+                size_max -= sum(map(inline_size, unpack_views(join_payload(added))[0]))
 
         # Add one row for each outcome. If there are many, truncate their reasons.
         reason_max = None if len(step) <= WHOLE_REASONS_MAX else REASON_LISTED_MAX

@@ -30,7 +30,7 @@ from ...protocol.large_values import (
     refs_in,
     size_of,
 )
-from ...protocol.wire import Headers, pack_payload, unpack_payload
+from ...protocol.wire import Headers, pack_payload, unpack_views
 from ..state.access import Caller
 from ..state.job_status import job_queue
 from ..state.state import State
@@ -117,7 +117,7 @@ def with_values(op: str, proposal: Proposal, bounds: Bounds, caller: Caller | No
     Raises InvalidArgument, NotFound, PermissionDenied or TooLarge.
     """
     is_import = op == "restore"
-    all_bodies, headers = unpack_payload(proposal.payload)
+    all_bodies, headers = unpack_views(proposal.payload)
 
     # Values are named in two ways: by references in stubs, which give their sizes, and by the header VALUES, which
     # lists only ids, so that their sizes are None here. The dictionaries serve as ordered sets.

@@ -16,6 +16,7 @@ from ...common.errors import NotFound
 from ...peers.commands import AddSchedule
 from ...peers.entry import Entry
 from ...peers.raft.core import Raft
+from ...protocol.buffers import Buffer
 from ...protocol.headers import DUE, PARENT_QUEUES, SCHEDULE, TENANT, ZONE
 from ...protocol.incarnations import INCARNATIONS
 from ...protocol.large_values import (
@@ -31,7 +32,7 @@ from ...protocol.large_values import (
 )
 from ...protocol.limits import ANSWER_BYTES
 from ...protocol.scheduled import Scheduled
-from ...protocol.wire import Headers, pack_payload, unpack_payload
+from ...protocol.wire import Headers, mentions, pack_payload, unpack_payload, unpack_views
 from ..queues.consumer_group import Piece
 from ..queues.message_ranges import Extent
 from ..state.headers import headers_at
@@ -189,11 +190,11 @@ class PayloadReader:
 
         # A value is stored in parts, each in its own log entry. `stop` is the position at which a part ends in the
         # value.
-        chunks = list[bytes]()
+        chunks = list[Buffer]()
         end = min(start + count, value.size)
         for stop, index in self.state.values.parts_after(id, start):
             entry = self._raft.log.recent(index)  # A part is read once, so it must not displace the cached payloads.
-            (part,), _ = unpack_payload(self._read_stored(index) if entry is None else entry.payload)
+            (part,), _ = unpack_views(self._read_stored(index) if entry is None else entry.payload)
             first = stop - len(part)
             chunks.append(part[max(0, start - first) : end - first])
             if stop >= end:
@@ -215,13 +216,13 @@ class PayloadReader:
         A stub stays if its inline form is larger than `inline_max` or `max_message`, or if one of its values is lost.
         """
         # There is nothing to do if inlining is off, or if the payload lacks the bytes that mark a stub.
-        if inline_max == 0 or not self.state.values.count or MARK not in payload:
+        if inline_max == 0 or not self.state.values.count or not mentions(payload, MARK):
             return payload
 
         size_max = min(self.max_message, inline_max or self.max_message)
         # Only the values of an entry were checked. Anybody can put a stub into an error, for example.
         checked_ids = {id for index in entry_indexes for id in self.state.values.get_held(index).ids}
-        (bodies, headers) = unpack_payload(payload)
+        bodies, headers = unpack_views(payload)
         remaining_bytes = size_max + DELIVERY_BYTES
 
         for index, body in enumerate(bodies):

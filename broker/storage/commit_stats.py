@@ -1,6 +1,7 @@
 """Measures how long commits take. Every client waits for them, so a slow disk is logged as a warning."""
 
 import logging
+import math
 import time
 from typing import Any, Final
 
@@ -14,6 +15,9 @@ SLOW_MS: Final = 250  # A commit counts as slow above this time, which is a quar
 OVERLAP_MIN_MS: Final = 1.0
 OVERLAP_MAX_MS: Final = 100.0
 OVERLAP_COMMITS: Final = 4
+# On a fast disk, a turn stops reading after this many bytes. Larger turns would save little, and would starve the
+# consumers of a large submission, which get at most one reply per turn.
+FAST_TURN_BYTES: Final = 3 << 20
 WARN_INTERVAL_S: Final = 60.0  # The minimum interval between warnings.
 
 logger = logging.getLogger("penstock.store")
@@ -27,6 +31,7 @@ class CommitStats:
         self._warned_s = -WARN_INTERVAL_S
         self._bucket = 0  # The histogram bucket (an index into BOUNDS_MS) of the last commit.
         self._overlap_streak = 0  # How many of the latest commits in a row were within the limits for an overlap.
+        self._fastest_ms = math.inf  # This is about what the disk needs for a flush, however little is written.
 
     def commit(self, txn: Any) -> None:
         """Commit the transaction, which is durable once this method returns."""
@@ -38,6 +43,10 @@ class CommitStats:
     def favours_overlap(self) -> bool:
         """Whether the disk's speed makes it worth flushing in the background."""
         return self._overlap_streak >= OVERLAP_COMMITS
+
+    def limit_turn(self, bytes_max: int) -> int:
+        """Return how many bytes of requests should share a commit on this disk, which is at most `bytes_max`."""
+        return min(bytes_max, FAST_TURN_BYTES) if self._fastest_ms < OVERLAP_MIN_MS else bytes_max
 
     def count(self, ms: float) -> None:
         """Record a commit that has taken `ms` milliseconds, and log a rate-limited warning if it was slow."""
@@ -57,6 +66,8 @@ class CommitStats:
         times.counts[bucket] += 1
         times.sum_ms += ms
 
+        if ms < self._fastest_ms:
+            self._fastest_ms = ms
         if ms > counters.commit_max_ms:
             counters.commit_max_ms = round(ms, 1)
         if ms > SLOW_MS:

@@ -496,6 +496,12 @@ class Store:
 
     def payload(self, index: int) -> bytes:
         """Return the payload of a log entry. Raises CorruptEntry."""
+        # The open write transaction may have a newer entry than a reader would see.
+        if self._write_txn is None:
+            # Check the entry in LMDB's map, and copy only the payload. The view must not outlive the transaction.
+            with self._env.begin(buffers=True) as txn:
+                if (view := txn.get(INDEX.pack(index), db=self._log)) is not None:
+                    return payload_of(index, view)
         return payload_of(index, self._require_raw_entry(index))
 
     # `row` and `rows` implement `CheckpointReader`, through which the state machine reads the last checkpoint.

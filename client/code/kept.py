@@ -6,8 +6,8 @@ They are large values (`protocol/large_values.py`), which the program claims unt
 from collections.abc import Iterable
 from typing import Any
 
+from ...protocol.buffers import Buffer
 from ...protocol.bundles import Reference
-from ...protocol.large_values import Buffer
 from ..connection.base_connection import BaseConnection
 from ..connection.steps import AllOf, Steps
 from ..large import parts

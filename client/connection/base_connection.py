@@ -181,6 +181,10 @@ class BaseConnection(ABC):
         """Whether the broker takes the environments of pools, and passes them on in replies to `job_find`."""
         return self.session.revision >= PROTOCOLS[KEEPING_PROTOCOL].revision
 
+    def blocks_application(self) -> bool:
+        """Return whether none of the application's code can run while the current call waits for the broker."""
+        return False
+
     def build_tenant_filter(self, append_args: Mapping[str, Any]) -> dict[str, str]:
         """Return the argument with which `job_find` finds only jobs of the same tenant as an `append` request."""
         return {"tenant": append_args.get("tenant", NO_TENANT)} if self.knows_id_tenants else {}

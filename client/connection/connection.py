@@ -31,6 +31,7 @@ from .credentials import Credentials
 from .forks import notice_fork, warn_of_unsafe_forks
 from .polling import Poll, new_poll, new_wakeup, watch
 from .socket import NodeSocket
+from .sole_thread import IO_THREAD, is_sole_thread
 from .steps import AllOf, Step, Steps, Wait, raise_in
 from .wakeup import Wakeup
 
@@ -76,7 +77,7 @@ class Connection(BaseConnection):
         self._wake_app = new_wakeup()
         self._wake_io = new_wakeup()
         self._polls: dict[Wakeup, Poll] = {}  # cached, since creating a poll object costs as much as using it
-        self._io_thread = threading.Thread(target=self._run_io_thread, name="penstock-io", daemon=True)
+        self._io_thread = threading.Thread(target=self._run_io_thread, name=IO_THREAD, daemon=True)
         self._io_ident: int | None = None
         warn_of_unsafe_forks()
         self._io_thread.start()
@@ -399,6 +400,9 @@ class Connection(BaseConnection):
             (self._wake_io if leader == self._io_ident else self._wake_app).set()
 
     # -- the background thread -------------------------------------------------------------------------------------
+
+    def blocks_application(self) -> bool:
+        return is_sole_thread()
 
     def _run_io_thread(self) -> None:
         """Do the I/O whenever no other thread does, until the connection ends. Runs in the background thread."""

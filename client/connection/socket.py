@@ -146,7 +146,7 @@ class NodeSocket:
         send = self._send
         *leading_frames, last_frame = frames
         for frame in leading_frames:
-            send(frame, SEND_MORE)
+            send(frame, SEND_MORE, len(frame) <= COPY_MAX)  # The third argument is `copy`.
         send(last_frame, NOBLOCK, len(last_frame) <= COPY_MAX)
 
     def receive(self) -> list[bytes] | None:

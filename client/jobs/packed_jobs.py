@@ -3,11 +3,13 @@
 import weakref
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from typing import IO, Any, Final, Self
+from typing import IO, Any, Final, Self, TypeGuard
 
 from ...common.errors import InvalidArgument, shown
 from ...protocol import values
-from ...protocol.large_values import LARGE_BYTES, Buffer
+from ...protocol.buffers import BULKY_BYTES, Buffer, concatenate
+from ...protocol.large_values import LARGE_BYTES
+from ..connection.base_connection import BaseConnection
 from ..large.stubs import split_body
 from ..messages.in_order import PART_MAX, split_bodies
 from ..types.checks import check_iterable, is_frame
@@ -15,7 +17,8 @@ from .inputs import Handle, Inputs, contains, with_references
 from .spec import CallHeaders, JobSpec
 from .submit import PackedLabels, log
 
-MEMORY_BYTES: Final = 32 << 20  # Beyond this size, the jobs are moved to a temporary file.
+MEMORY_BYTES: Final = 32 << 20  # Beyond this size, further jobs go to a temporary file.
+SPILL_BYTES: Final = 512 << 10  # Jobs are written in blocks of this size, while they are still in the CPU's cache.
 SAMPLE_STEP: Final = 251  # Values are compared only if they agree in one of every so many bytes.
 
 _SCALARS: Final = frozenset({int, float, str, bytes, bool, type(None)})
@@ -29,7 +32,8 @@ class PackedJobs:
     """
 
     def __init__(self) -> None:
-        self._recent: list[bytes] = []  # the jobs since the last spill
+        self._first: list[bytes] = []  # the jobs that had filled the memory before the first spill
+        self._recent: list[bytes] = []  # the jobs since then, or since the last spill
         self._recent_bytes = self._spilled_count = 0
         self._pieces: list[bytes | tuple[int, int]] = []  # the data, or its position and size in the file
         self._blocks: list[int] = []  # the numbers of the pieces that are lists of spilled jobs
@@ -45,10 +49,16 @@ class PackedJobs:
         """Append jobs that are serialized already, and move them to the temporary file whenever memory is full."""
         recent = self._recent
         size = self._recent_bytes
+        size_max = min(SPILL_BYTES, MEMORY_BYTES) if self._first else MEMORY_BYTES
         try:
             for body in bodies:
-                if size > MEMORY_BYTES:
-                    self._spill()
+                if size > size_max:
+                    if self._first:
+                        self._spill()
+                    else:
+                        self._first += recent
+                        size_max = min(SPILL_BYTES, MEMORY_BYTES)
+                    recent.clear()
                     size = 0
                 recent.append(body)
                 size += len(body)
@@ -68,7 +78,6 @@ class PackedJobs:
             ]
             self._blocks.append(self._store(values.pack(block)))
         self._spilled_count += len(self._recent)
-        self._recent.clear()
 
     def _store(self, data: Buffer) -> int:
         """Keep the data unless equal data is kept already, and return its number."""
@@ -116,12 +125,13 @@ class PackedJobs:
     @property
     def bodies(self) -> Self | list[bytes]:
         """The jobs, as a list if none has been spilled, because a list is split into batches faster."""
-        return self if self._spilled_count else self._recent
+        return self if self._first else self._recent
 
     def __len__(self) -> int:
-        return self._spilled_count + len(self._recent)
+        return len(self._first) + self._spilled_count + len(self._recent)
 
     def __iter__(self) -> Iterator[bytes]:
+        yield from self._first
         for block in self._blocks:
             for job in values.unpack(self._read(block)):
                 yield job if type(job) is bytes else b"".join(map(self._read, job))
@@ -133,6 +143,37 @@ class PackedJobs:
     def __exit__(self, *error: object) -> None:
         if self._file is not None:
             self._file.close()
+
+
+class UnpackedJobs:
+    """Jobs whose arguments are packed only when they are sent. `may_pack_later` must have accepted the rows."""
+
+    def __init__(self, rows: list[Any]) -> None:
+        self._rows = rows
+
+    def __len__(self) -> int:
+        return len(self._rows)
+
+    def __iter__(self) -> Iterator[bytes]:
+        return map(values.pack, self._rows)
+
+
+def may_pack_later(rows: Any, connection: BaseConnection) -> TypeGuard[list[Any]]:
+    """Return whether `rows` is a list of large, valid rows that nothing can change until they have been sent.
+
+    Such rows need no copy in memory or in a file, and pools get the first jobs sooner.
+    """
+    if type(rows) is not list or len(rows) < 2:
+        return False
+    try:
+        # With `concatenate`, packing checks a row without copying its large arrays.
+        if len(values.pack(rows[0], concatenate)) < BULKY_BYTES or not connection.blocks_application():
+            return False
+        for row in rows[1:]:
+            values.pack(row, concatenate)
+    except InvalidArgument:  # `pack_rows` handles the rows that refer to other jobs, and raises for a wrong row.
+        return False
+    return True
 
 
 def prepare_rows(spec: JobSpec, rows: Any) -> tuple[JobSpec, Iterable[Any]]:

@@ -19,7 +19,8 @@ from ...common.durable_file import sync_folder
 from ...common.errors import NotFound, StorageFull
 from ...common.system import system
 from ...common.units import size_text
-from ...protocol.large_values import DRAFT_SUFFIX, Buffer, name_of
+from ...protocol.buffers import Buffer
+from ...protocol.large_values import DRAFT_SUFFIX, name_of
 from ..connection.steps import Steps, Wait
 from ..session.request import Request
 

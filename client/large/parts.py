@@ -5,8 +5,9 @@ from itertools import batched, islice
 from typing import TYPE_CHECKING, Any, Final
 
 from ...protocol import wire
+from ...protocol.buffers import Buffer
 from ...protocol.bundles import NO_USER
-from ...protocol.large_values import FILES, PART_BYTES, Buffer
+from ...protocol.large_values import FILES, PART_BYTES
 from ...protocol.limits import ITEMS_MAX
 from ..connection.steps import AllOf, Steps
 from ..session.request import Request
@@ -37,7 +38,10 @@ def send(connection: BaseConnection, args: Mapping[str, Any], buffers: Sequence[
     """Claim a value, and send the parts that the broker lacks. `args` are the arguments of `value_put`."""
     start = (yield Request("value_put", args)).body["stored"]
     parts = _split_into_parts(buffers, start, min(PART_BYTES, connection.session.max_message - PAYLOAD_BYTES))
-    requests = (Request("value_put", {**args, "start": offset}, wire.pack_payload([part])) for offset, part in parts)
+    # A request may still be on its way after a timeout, so it can refer only to memory that never changes.
+    is_immutable = all(type(memoryview(buffer).obj) is bytes for buffer in buffers)
+    pack = wire.chain_payload if is_immutable else wire.pack_payload
+    requests = (Request("value_put", {**args, "start": offset}, pack([part])) for offset, part in parts)
     for request_group in batched(requests, PARTS_IN_FLIGHT_MAX, strict=False):
         yield AllOf([*request_group])
 

@@ -9,11 +9,13 @@ import zlib
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from hashlib import sha256
+from itertools import pairwise
 from typing import TYPE_CHECKING, Any, BinaryIO, Final
 
 import msgpack
 
 from ...common.errors import NotFound
+from ...protocol.buffers import find_item_bounds, read_container_header
 from ...protocol.large_values import (
     FILES,
     Piece,
@@ -106,21 +108,11 @@ def _find_large_spans(view: memoryview, start: int, end: int, threshold: int, de
 
     An item is large from `threshold` bytes on. Lists and dictionaries are searched `depth` levels deep.
     """
-    type_byte = view[start]
     spans = list[tuple[int, int]]()
-    # These are MessagePack's type bytes for a map, and in the next line, for an array.
-    is_map = 0x80 <= type_byte <= 0x8F or type_byte in b"\xde\xdf"
-    if depth and (is_map or 0x90 <= type_byte <= 0x9F or type_byte in b"\xdc\xdd"):
-        file = io.BytesIO(view.obj)  # BytesIO shares the memory of a `bytes` object.
-        file.seek(start)
-        reader = msgpack.Unpacker(file, max_buffer_size=end - start + LARGE_VALUE_BYTES)
-        # Each entry of a map is two items, its key and its value. A container with too many items is not searched.
-        count = 2 * reader.read_map_header() if is_map else reader.read_array_header()
-        for _ in range(count if count <= ITEMS_MAX else 0):
-            # Skip over the next item to learn where it starts and ends.
-            item_start = start + reader.tell()
-            reader.skip()
-            if (item_end := start + reader.tell()) - item_start >= threshold:
+    count, first = read_container_header(view, start)
+    if depth and count <= ITEMS_MAX:
+        for item_start, item_end in pairwise(find_item_bounds(view, first, count)):
+            if item_end - item_start >= threshold:
                 spans += _find_large_spans(view, item_start, item_end, threshold, depth - 1)
 
     # If what remains without the large items is still large, the whole item becomes one value.

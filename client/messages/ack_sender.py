@@ -316,7 +316,7 @@ class AckSender:
 
     def _send(self, settlement: Settlement) -> None:
         """Send a settlement as one request. `_on_reply` handles the reply."""
-        payload = None if settlement.bodies is None else wire.pack_payload(settlement.bodies)
+        payload = None if settlement.bodies is None else wire.chain_payload(settlement.bodies)
         self.connection.ask(
             self.REQUEST(
                 settlement.op,

@@ -4,6 +4,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from ...common.errors import PenstockError
+from ...protocol.buffers import Chain
 from ...protocol.operations import COUNTED
 
 # After these errors, nothing was done and the sequence number is unused, so the request can be retried on any node.
@@ -36,7 +37,7 @@ class Request:
         self,
         op: str,
         args: Mapping[str, Any],
-        payload: bytes | None = None,
+        payload: bytes | Chain | None = None,
         *,
         wait_ms: int = 0,
         deadline_ms: int | None = None,

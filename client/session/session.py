@@ -37,6 +37,7 @@ from ...protocol import wire
 from ...protocol.large_values import OPS_WITH_STUBS
 from ...protocol.refusal_texts import SEQUENCE_GAP_HINT
 from ...protocol.users.addresses import Address
+from ...protocol.version import CHAINS_PROTOCOL, PROTOCOLS
 from .error_messages import with_python_names
 from .failure_detector import SILENCE_MS, FailureDetector, SilenceAction
 from .known_nodes import KnownNodes
@@ -471,6 +472,7 @@ class Session:
         self.revision = int(body.get("revision", 1))
         self.nodes = {*filter(None, (body.get("primary"), *body.get("nodes", ())))}
         self._window.frame_max = self.max_message
+        self._window.takes_chains = self.revision >= PROTOCOLS[CHAINS_PROTOCOL].revision
 
     def _fail_hopeless(self, last_sequence: int) -> None:
         """Fail the large requests that keep failing to cross the network, unless the broker has carried them out."""

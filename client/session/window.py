@@ -13,6 +13,7 @@ from itertools import chain
 
 from ...common.errors import TooLarge
 from ...protocol import wire
+from ...protocol.buffers import Chain
 from ...protocol.limits import HEADER_BYTES
 from ...protocol.operations import LEASE_OPS
 from .merging import Merged
@@ -31,6 +32,7 @@ class Window:
         self.size = 1  # how many write (counted) requests may be in flight
         self.parked_max = 1  # how many long-polling (parked) requests may be in flight
         self.frame_max = 2**26  # the broker's limit for a frame, in bytes, without FRAME_SLACK_BYTES
+        self.takes_chains = False  # whether the broker accepts a payload that is spread over several frames
         self.outstanding: dict[int, Request] = {}  # by sequence number, in the order in which they were sent
         self.timed: set[Request] = set()  # the requests with a deadline
         self.waiting: deque[Request] = deque()  # write requests that wait until fewer write requests are in flight
@@ -97,6 +99,8 @@ class Window:
         used.
         """
         sequence = self._next_counted if request.counted else self.free_sequence()
+        if type(request.payload) is Chain and not self.takes_chains:
+            request.payload = bytes(request.payload)
         frames = wire.request(request.op, sequence, request.args, request.payload)
         size = sum(map(len, frames))
         # A smaller request cannot exceed a size limit, and does not count as large.
@@ -125,18 +129,15 @@ class Window:
 
     def _check_size(self, request: Request, frames: list[bytes]) -> None:
         """Raise TooLarge for frames that the broker would drop without a reply, causing endless retries."""
-        header_max = wire.header_max(request.payload)
-        # `frames[1]` is the header, which holds the request's arguments.
-        if len(frames[1]) > header_max:
+        # `frames[1]` is the header, which holds the request's arguments. Only a large header can exceed its limit.
+        payload = request.payload or b""
+        if len(frames[1]) > HEADER_BYTES and len(frames[1]) > (header_max := wire.header_max(bytes(payload))):
             raise TooLarge(
                 f"{request.op!r} has arguments of {len(frames[1])} bytes, the broker takes {header_max}",
                 "send less at once",
             )
-        if max(map(len, frames)) > self.frame_max + FRAME_SLACK_BYTES:
-            raise TooLarge(
-                f"{request.op!r} has {max(map(len, frames))} bytes, the broker takes {self.frame_max}",
-                "send less at once",
-            )
+        if (size := max(len(frames[1]), len(payload))) > self.frame_max + FRAME_SLACK_BYTES:
+            raise TooLarge(f"{request.op!r} has {size} bytes, the broker takes {self.frame_max}", "send less at once")
 
     def free_sequence(self) -> int:
         """Return a new negative sequence number, for a request that changes nothing at the broker."""

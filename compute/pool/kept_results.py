@@ -39,6 +39,7 @@ from ...common.errors import (
 )
 from ...common.units import size_text
 from ...protocol.large_values import MISSING
+from ...protocol.limits import ANSWER_BYTES
 from ...protocol.runs import RunFields
 from ..tasks.result_error import DID_RUN
 
@@ -384,7 +385,7 @@ class PoolConsumer(Consumer):
     inline_max = 0  # A larger body arrives as a stub.
 
     def _source_args(self) -> dict[str, Any]:
-        return super()._source_args() | {"inline_max": self.inline_max}
+        return super()._source_args() | {"inline_max": self.inline_max, "bytes": ANSWER_BYTES}
 
     @property
     def has_undelivered(self) -> bool:

@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Callable
 from selectors import EVENT_READ, EVENT_WRITE, BaseSelector
 
-from .frames import LENGTH, Frame, decode
+from .frames import LENGTH, Frame, decode, widen
 
 
 class FrameStream:
@@ -22,11 +22,12 @@ class FrameStream:
 
     def __init__(self, stream: socket.socket, selector: BaseSelector, handle: Callable[[Frame], None]) -> None:
         stream.setblocking(False)
+        widen(stream)
         self._socket = stream
         self._selector = selector
         self._handle = handle
         self._is_open = True
-        self._unsent: deque[memoryview] = deque()  # The encoded frames that wait to be sent, oldest first.
+        self._unsent: deque[memoryview] = deque()  # The buffers of the frames that wait to be sent, oldest first.
         self._length = bytearray(LENGTH.size)  # The buffer for the length prefix of the incoming frame.
         self._body: bytearray | None = None  # None while the length prefix is being read.
         self._missing = memoryview(self._length)  # The part of the length prefix or body that has not arrived yet.
@@ -34,8 +35,9 @@ class FrameStream:
 
     def send(self, frame: Frame) -> None:
         """Send a frame. If the process has exited, the frame is dropped, and the exit is detected elsewhere."""
-        self._unsent.append(memoryview(frame.encode()))
-        if len(self._unsent) == 1:
+        was_idle = not self._unsent
+        self._unsent += map(memoryview, frame.list_buffers())
+        if was_idle:
             self._flush()
             if self._unsent and self._is_open:
                 self._selector.modify(self._socket, EVENT_READ | EVENT_WRITE, self._on_ready)

@@ -14,7 +14,7 @@ from queue import SimpleQueue
 
 from ..process.printing import flush_output
 from ..protocol.cancel_flags import CancelFlags
-from ..protocol.frames import Frame, Kind, pack, read, write
+from ..protocol.frames import Frame, Kind, pack, read, widen, write
 from ..protocol.shares import CommUse
 from .kill_notice import KillNotice
 from .progress_reporter import ReportSender
@@ -26,6 +26,7 @@ class SupervisorLink:
     """A rank's connection to the supervisor. Iterating over it yields frames until the supervisor closes it."""
 
     def __init__(self, stream: socket.socket, cancel_flags: CancelFlags, notice: KillNotice) -> None:
+        widen(stream)
         self.notice = notice
         self.reports = ReportSender(partial(write, stream), cancel_flags)
         # While a task runs, this holds the call's chunk number and the counts of the task's MPI calls.

@@ -10,7 +10,8 @@ from ...client.connection.steps import Deadline, ProgressTimeout, Steps, within
 from ...client.large import parts
 from ...client.large.files import Files, files_of
 from ...common.errors import NoQuorum, NotFound, SessionExpired, StorageFull, Timeout
-from ...protocol.large_values import MISSING, Buffer, Ref, make_too_large_error
+from ...protocol.buffers import Buffer
+from ...protocol.large_values import MISSING, Ref, make_too_large_error
 from .job_metadata import JobMetadata
 
 if TYPE_CHECKING:

@@ -28,9 +28,10 @@ from ...common.errors import (
     shown,
 )
 from ...common.library_values import to_built_in
+from ...protocol.buffers import Buffer
 from ...protocol.headers import FIRST_JOB, STUDY
 from ...protocol.job_status import JobStatus
-from ...protocol.large_values import Buffer, Ref, pack_stub
+from ...protocol.large_values import Ref, pack_stub
 from ...protocol.limits import SAVED_BYTES, SAVED_NAME_MAX
 from ...protocol.reuse import INPUTS, OTHER_CODE, SAVED_TYPES
 from ...protocol.values import pack, unpack

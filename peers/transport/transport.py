@@ -34,7 +34,7 @@ from ...common.sockets.kernel_socket import KernelSocket, has_counters
 from ...common.sockets.listening import bind, fill_in_port
 from ...common.sockets.monitor import socket_event
 from ...common.sockets.sockets import Context, Socket, Sockets
-from .codec import AnyMessage, PeerMessage, cut_frames, encode_message
+from .codec import MAGIC_OF_CUT, AnyMessage, PeerMessage, cut_frames, encode_message
 from .entry_cache import EntryCache
 from .handshake_guard import HandshakeGuard
 from .incoming import IncomingConnections
@@ -415,9 +415,12 @@ class PeerTransport:
         self._ready.add(source)
 
     def _read(self, source: Socket) -> list[bytes]:
-        frames = [(frame := source.recv(NOBLOCK, copy=False)).bytes]
+        frames: list[Any] = [(frame := source.recv(NOBLOCK, copy=False)).bytes]
+        is_cut = frames[0] == MAGIC_OF_CUT
         while frame.more:  # This is faster than asking the socket.
-            frames.append((frame := source.recv(NOBLOCK, copy=False)).bytes)
+            frame = source.recv(NOBLOCK, copy=False)
+            # `join_frames` copies the pieces after the header, so they need no copy here.
+            frames.append(frame.buffer if is_cut and frames[1:] else frame.bytes)
         self.received_bytes += sum(map(len, frames))
         return frames
 

@@ -1,7 +1,7 @@
 """The story of a run: a readable log with one line for each request, fault and printed line."""
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any
+from typing import Any, SupportsBytes
 
 from ...client.session.request import Request
 from ...common.errors import PenstockError
@@ -145,8 +145,8 @@ class Story:
         return ", ".join(parts) or "checks rows"
 
 
-def _unpack_bodies(payload: bytes | None) -> list[bytes]:
-    return wire.unpack_payload(payload)[0] if payload else []
+def _unpack_bodies(payload: SupportsBytes | None) -> list[bytes]:
+    return wire.unpack_payload(bytes(payload))[0] if payload else []
 
 
 def _format_list(items: Sequence[str]) -> str:

@@ -10,6 +10,7 @@ from kit.wrong import FRAMES, cases, frames
 
 from penstock.cli.local.private_daemon import PrivateDaemon
 from penstock.protocol import wire
+from penstock.protocol.limits import PAYLOAD_FRAMES_MAX
 
 pytestmark = pytest.mark.slow
 
@@ -123,3 +124,19 @@ def test_clients_that_come_and_go_leave_nothing_but_their_sessions(daemon: Priva
             assert raw.ask("status").body["parked"] == 0
     raw.do("append", wire.pack_payload([b"x"]), queue="gone", count=1)
     assert raw.ask("pull", queue="gone", messages=1).body["ranges"][0][0] == 0
+
+
+@pytest.mark.parametrize("count", [2, 3, PAYLOAD_FRAMES_MAX])
+def test_a_payload_may_be_cut_into_frames_anywhere(raw: RawClient, count: int) -> None:
+    queue, payload = f"cut-{count}", wire.pack_payload([b"a" * 2_000, b"b"])
+    raw.do("create", name=queue, kind="queue")
+    raw.sequence += 1
+    pieces = [*[payload[n : n + 1] for n in range(count - 1)], payload[count - 1 :]]
+    raw.send([*wire.request("append", raw.sequence, {"queue": queue, "count": 2}), *pieces])
+    assert raw.receive().status == "ok"
+    assert raw.ask("pull", queue=queue, messages=2).payload == payload
+
+
+def test_frames_that_exceed_the_limit_together_are_refused(raw: RawClient) -> None:
+    raw.do("create", name="over", kind="queue")
+    assert raw.do("append", wire.chain_payload([bytes(600_000)] * 2), queue="over", count=2).status == "TooLarge"

@@ -155,7 +155,7 @@ def test_reads_that_fail(world: World, ana: Client, monkeypatch: pytest.MonkeyPa
 
 def test_an_error_in_a_check_uses_the_sequence(world: World, ana: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     with monkeypatch.context() as patch:
-        patch.setattr("penstock.broker.requests.proposals.unpack_shared", None)
+        patch.setattr("penstock.broker.requests.proposals.unpack_views", None)
         assert ana.append("jobs", b"one").status == "InternalError"
     assert ana.append("jobs", b"one").ok["offset"] == 0
 

@@ -14,8 +14,9 @@ from kit.peers import report
 from kit.world import Client, Reply, World
 
 from penstock.broker.node.checkpoint import Writes
-from penstock.broker.node.turn_context import Limits
+from penstock.broker.node.turn_context import Counters, Limits
 from penstock.broker.storage import store as store_module
+from penstock.broker.storage.commit_stats import CommitStats
 from penstock.broker.storage.data_folder import StartError
 from penstock.broker.storage.recovery import recover
 from penstock.broker.storage.rows import FORMAT, CorruptRow
@@ -599,3 +600,12 @@ def test_the_rows_that_a_checkpoint_writes_again_count_as_unflushed_bytes(tmp_pa
     assert store._owed_bytes == 0
     assert store._open_bytes >= MIB
     store.close()
+
+
+def test_only_a_fast_disk_gets_small_turns() -> None:
+    commits = CommitStats(Counters())
+    commits.count(5.0)
+    assert commits.limit_turn(8 * MIB) == 8 * MIB
+    commits.count(0.2)
+    commits.count(20.0)
+    assert (commits.limit_turn(8 * MIB), commits.limit_turn(MIB)) == (3 * MIB, MIB)

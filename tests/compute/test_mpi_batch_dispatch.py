@@ -8,11 +8,12 @@ import pytest
 from dispatcher_stage import ERROR, Stage
 from hypothesis import given
 from hypothesis import strategies as st
+from kit.shares import read_shares
 
 from penstock.compute.dispatch.job_times import CHUNK_MAX, compute_mpi_batch_size
-from penstock.compute.protocol.frames import Fault, Frame, Kind, pack, pack_results, unpack, unpack_jobs
+from penstock.compute.protocol.frames import Fault, Frame, Kind, pack, pack_results
 from penstock.compute.protocol.leftovers import Leftovers
-from penstock.compute.protocol.shares import GatheredResults, share_of
+from penstock.compute.protocol.shares import GatheredResults, join_with_size, share_of, unpack_shares
 
 
 def idle(folder: Path, ranks: int = 4) -> Stage:
@@ -32,21 +33,22 @@ def give(stage: Stage, numbers: Any, task: str = "spread") -> list[Any]:
 
 def batches(stage: Stage) -> list[Frame]:
     """The frames that carry jobs, and do not only wake a rank."""
-    return [frame for frame in stage.ranks.sent if frame.kind is Kind.MPI_BATCH and unpack(frame.payload)[1]]
+    return [frame for frame in stage.ranks.sent if frame.kind is Kind.MPI_BATCH and read_shares(frame)]
 
 
 def shares(frame: Frame) -> list[list[int]]:
-    every = map(unpack_jobs, unpack(frame.payload)[1])
+    every = read_shares(frame)
     return [[job.offset for job in share.metadata.iter_jobs()][: len(share.bodies)] for share in every]
 
 
 def finish(stage: Stage, frame: Frame, seconds: float = 0.001, raises: bool = False, leftovers: int = 0) -> None:
-    for rank in unpack(frame.payload)[0]:
+    for rank in unpack_shares(frame.view)[0]:
         payload = pack([[Fault(frame.first, ERROR)] if raises else [], [0, 0, False], [None, None]])
         stage.dispatcher.handle(frame._replace(kind=Kind.SHARE_ENDED, rank=rank, seconds=seconds, payload=payload))
     stage.dispatcher.handle(frame._replace(kind=Kind.CHECKED, size=leftovers))
     if not raises:
-        stage.dispatcher.handle(frame._replace(kind=Kind.GATHERED, payload=pack_results([b"\x01"] * frame.size, [])))
+        payload = join_with_size(pack_results([b"\x01"] * frame.size, []))
+        stage.dispatcher.handle(frame._replace(kind=Kind.GATHERED, payload=payload))
     stage.turn()
 
 
@@ -69,7 +71,7 @@ def test_the_shares_have_every_job_once_and_differ_by_one_at_most(first: int, si
 @given(st.integers(1, 50))
 def test_gathered_results_may_be_cut_anywhere(step: int) -> None:
     fault = Fault(1, ERROR)
-    stream = pack_results([b"a" * 70, None], [fault]) + pack_results([b""], [])
+    stream = join_with_size(pack_results([b"a" * 70, None], [fault])) + join_with_size(pack_results([b""], []))
     gathered = GatheredResults()
     for start in range(0, len(stream), step):
         gathered.add(stream[start : start + step])

@@ -237,7 +237,7 @@ HEADER = msgpack.packb(("ping", -1, {}))
 FRAMES = {
     "no frames": [],
     "one frame": [wire.MAGIC],
-    "nine frames": [wire.MAGIC, HEADER, *[b""] * 7],
+    "too many frames": [wire.MAGIC, HEADER, *[b""] * 1_001],
     "an empty first frame": [b"", wire.MAGIC, HEADER],
     "another magic": [b"PS2", HEADER],
     "a long magic": [b"P" * 100_000, HEADER],

@@ -16,6 +16,7 @@ from penstock.broker.state import sessions
 from penstock.broker.storage import damaged_entries
 from penstock.broker.tables import changes, table
 from penstock.peers.raft import core
+from penstock.protocol import buffers, wire
 
 from . import slow_disks, slow_links, transfers
 from .checks import Broken
@@ -105,6 +106,9 @@ def _tight(world: World) -> Iterator[None]:
     )
     values = [(module, name, value) for modules, name, some in drawn for value in [choice(some)] for module in modules]
     values += [(module, name, choice_of_steps(some)) for module, name, some in steps]
+    # In half of the seeds, bodies of a few bytes are handled as large ones are.
+    bulky_bytes = Random(f"{world.seed} bulky").choice((4, buffers.BULKY_BYTES))
+    values += [(module, "BULKY_BYTES", bulky_bytes) for module in (buffers, wire)]
     values.append((damaged_entries, "write_durably", File.write))
     before = [(module, name, getattr(module, name)) for module, name, _ in values]
     for module, name, value in values:

@@ -4,11 +4,13 @@ from collections import deque
 from dataclasses import astuple
 from typing import TYPE_CHECKING
 
+from kit.shares import read_shares
+
 from penstock.compute.dispatch.processes import Team
-from penstock.compute.protocol.frames import Fault, Frame, Jobs, Kind, pack, pack_results, unpack, unpack_jobs
+from penstock.compute.protocol.frames import Fault, Frame, Jobs, Kind, pack, pack_results, unpack
 from penstock.compute.protocol.job_errors import make_cancelled_fault
 from penstock.compute.protocol.leftovers import Leftovers
-from penstock.compute.protocol.shares import CommUse, share_of
+from penstock.compute.protocol.shares import CommUse, join_with_size, share_of
 from penstock.compute.rank.task_caller import pack_outcomes
 from penstock.compute.tasks.job_metadata import BatchMetadata
 
@@ -84,7 +86,7 @@ class World:
             return
         frame = self._frames.popleft()
         if frame.kind is Kind.MPI_BATCH:
-            shares = [*map(unpack_jobs, unpack(frame.payload)[1])]
+            shares = read_shares(frame)
         else:
             task, bodies, metadata, _ = unpack(frame.payload)
             shares = [Jobs(task, bodies, BatchMetadata(*metadata))] * len(self._ranks)
@@ -136,5 +138,7 @@ class World:
             self._pool.receive(Frame(Kind.HARMLESS, payload=pack(harmless)))
         self._pool.receive(frame._replace(kind=Kind.CHECKED, size=Leftovers.NONE))
         if frame.kind is Kind.MPI_BATCH and not any(isinstance(each, Fault) for each in shares):
-            self._pool.receive(frame._replace(kind=Kind.GATHERED, payload=b"".join(map(pack_outcomes, shares))))
+            self._pool.receive(
+                frame._replace(kind=Kind.GATHERED, payload=b"".join(map(join_with_size, map(pack_outcomes, shares))))
+            )
         self._begin_next()

@@ -1,0 +1,22 @@
+"""Tells whether the application can run while one of its threads is blocked in a call."""
+
+import sys
+import threading
+from typing import Final
+
+from zmq.utils.garbage import GarbageCollectorThread
+
+IO_THREAD: Final = "penstock-io"  # The name of each connection's background thread, which runs no code of the user's.
+
+
+def is_sole_thread() -> bool:
+    """Return whether only the calling thread can run the application's code until it starts another thread."""
+    if "greenlet" in sys.modules:  # With gevent or eventlet, a blocking call lets other code run in the same thread.
+        return False
+    harmless = {
+        thread.ident
+        for thread in threading.enumerate()
+        if thread.name == IO_THREAD or isinstance(thread, GarbageCollectorThread)
+    }
+    # Unlike `enumerate`, this also finds the threads that libraries such as Qt have started.
+    return sys._current_frames().keys() - harmless == {threading.get_ident()}
