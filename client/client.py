@@ -811,7 +811,7 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
 
         All arguments are checked before the first job is sent, and are sent as they were at the call. A generator may
         refill the same objects for each job. Copies beyond 32 MiB wait in a temporary file in `TMPDIR`, or in memory if
-        that file cannot be written. A list of large arguments needs no copy if your program has only one thread.
+        that file cannot be written. The large arrays in a list need no copy if your program has only one thread.
 
         The jobs are sent in batches of at most 5,000 jobs or 4 MiB. The broker accepts or refuses each batch as a
         whole, so some jobs may already be stored when an error is raised. The error's `stored_ids` names those jobs in

@@ -1,5 +1,6 @@
 """Tells whether the application can run while one of its threads is blocked in a call."""
 
+import signal
 import sys
 import threading
 from typing import Final
@@ -10,9 +11,13 @@ IO_THREAD: Final = "penstock-io"  # The name of each connection's background thr
 
 
 def is_sole_thread() -> bool:
-    """Return whether only the calling thread can run the application's code until it starts another thread."""
+    """Return whether none of the application's code can run while the calling thread is blocked."""
     if "greenlet" in sys.modules:  # With gevent or eventlet, a blocking call lets other code run in the same thread.
         return False
+    signal_handlers = map(signal.getsignal, signal.valid_signals())
+    if any(callable(handler) and handler is not signal.default_int_handler for handler in signal_handlers):
+        return False
+
     harmless = {
         thread.ident
         for thread in threading.enumerate()

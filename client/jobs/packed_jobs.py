@@ -3,16 +3,17 @@
 import weakref
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from typing import IO, Any, Final, Self, TypeGuard
+from functools import partial
+from typing import IO, Any, Final, Self, cast
 
 from ...common.errors import InvalidArgument, shown
 from ...protocol import values
-from ...protocol.buffers import BULKY_BYTES, Buffer, concatenate
+from ...protocol.buffers import Buffer, Chain
 from ...protocol.large_values import LARGE_BYTES
-from ..connection.base_connection import BaseConnection
 from ..large.stubs import split_body
 from ..messages.in_order import PART_MAX, split_bodies
 from ..types.checks import check_iterable, is_frame
+from .borrowed_arrays import borrow_arrays
 from .inputs import Handle, Inputs, contains, with_references
 from .spec import CallHeaders, JobSpec
 from .submit import PackedLabels, log
@@ -29,11 +30,14 @@ class PackedJobs:
 
     All jobs are read before the first is sent, so that one invalid job means that nothing is submitted. Large
     submissions spill to a temporary file, in which equal large values are stored once.
+
+    A job may be a chain with views of the caller's arrays. `borrowed_bytes` is their size, which takes no memory.
     """
 
     def __init__(self) -> None:
-        self._first: list[bytes] = []  # the jobs that had filled the memory before the first spill
-        self._recent: list[bytes] = []  # the jobs since then, or since the last spill
+        self.borrowed_bytes = 0
+        self._first: list[bytes | Chain] = []  # the jobs that had filled the memory before the first spill
+        self._recent: list[bytes | Chain] = []  # the jobs since then, or since the last spill
         self._recent_bytes = self._spilled_count = 0
         self._pieces: list[bytes | tuple[int, int]] = []  # the data, or its position and size in the file
         self._blocks: list[int] = []  # the numbers of the pieces that are lists of spilled jobs
@@ -45,14 +49,14 @@ class PackedJobs:
         """Append a job's arguments. Raise InvalidArgument if they cannot be serialized."""
         self.extend([values.pack(args)])
 
-    def extend(self, bodies: Iterable[bytes]) -> None:
+    def extend(self, bodies: Iterable[bytes | Chain]) -> None:
         """Append jobs that are serialized already, and move them to the temporary file whenever memory is full."""
         recent = self._recent
         size = self._recent_bytes
         size_max = min(SPILL_BYTES, MEMORY_BYTES) if self._first else MEMORY_BYTES
         try:
             for body in bodies:
-                if size > size_max:
+                if size > size_max and (self._first or size - self.borrowed_bytes > size_max):
                     if self._first:
                         self._spill()
                     else:
@@ -71,7 +75,7 @@ class PackedJobs:
         A large job is split into pieces, so that equal pieces are stored once. Its block then has only the numbers of
         these pieces.
         """
-        for part in split_bodies(self._recent, PART_MAX):
+        for part in split_bodies([*map(bytes, self._recent)], PART_MAX):
             block = [
                 body if len(body) < LARGE_BYTES else [self._store(piece) for piece, _ in split_body(body, LARGE_BYTES)]
                 for body in part
@@ -124,18 +128,18 @@ class PackedJobs:
 
     @property
     def bodies(self) -> Self | list[bytes]:
-        """The jobs, as a list if none has been spilled, because a list is split into batches faster."""
-        return self if self._first else self._recent
+        """The jobs, as a list if all are in memory as bytes, because a list is split into batches faster."""
+        return self if self._first or self.borrowed_bytes else cast("list[bytes]", self._recent)
 
     def __len__(self) -> int:
         return len(self._first) + self._spilled_count + len(self._recent)
 
     def __iter__(self) -> Iterator[bytes]:
-        yield from self._first
+        yield from map(bytes, self._first)
         for block in self._blocks:
             for job in values.unpack(self._read(block)):
                 yield job if type(job) is bytes else b"".join(map(self._read, job))
-        yield from self._recent
+        yield from map(bytes, self._recent)
 
     def __enter__(self) -> Self:
         return self
@@ -145,37 +149,6 @@ class PackedJobs:
             self._file.close()
 
 
-class UnpackedJobs:
-    """Jobs whose arguments are packed only when they are sent. `may_pack_later` must have accepted the rows."""
-
-    def __init__(self, rows: list[Any]) -> None:
-        self._rows = rows
-
-    def __len__(self) -> int:
-        return len(self._rows)
-
-    def __iter__(self) -> Iterator[bytes]:
-        return map(values.pack, self._rows)
-
-
-def may_pack_later(rows: Any, connection: BaseConnection) -> TypeGuard[list[Any]]:
-    """Return whether `rows` is a list of large, valid rows that nothing can change until they have been sent.
-
-    Such rows need no copy in memory or in a file, and pools get the first jobs sooner.
-    """
-    if type(rows) is not list or len(rows) < 2:
-        return False
-    try:
-        # With `concatenate`, packing checks a row without copying its large arrays.
-        if len(values.pack(rows[0], concatenate)) < BULKY_BYTES or not connection.blocks_application():
-            return False
-        for row in rows[1:]:
-            values.pack(row, concatenate)
-    except InvalidArgument:  # `pack_rows` handles the rows that refer to other jobs, and raises for a wrong row.
-        return False
-    return True
-
-
 def prepare_rows(spec: JobSpec, rows: Any) -> tuple[JobSpec, Iterable[Any]]:
     """Let the task of `spec` check and convert each job's arguments. A generator becomes `PackedJobs`."""
     return (
@@ -183,16 +156,24 @@ def prepare_rows(spec: JobSpec, rows: Any) -> tuple[JobSpec, Iterable[Any]]:
     )
 
 
-def pack_rows(spec: JobSpec, rows: Iterable[Any], task: Any = None) -> tuple[JobSpec, PackedJobs]:
+def pack_rows(
+    spec: JobSpec, rows: Iterable[Any], task: Any = None, is_blocking: Callable[[], bool] | None = None
+) -> tuple[JobSpec, PackedJobs]:
     """Pack each job's arguments before reading the next job's, since a generator may refill the same objects.
 
     If `task` is given, it checks and converts the arguments. Return the packed jobs, and a spec that has each job's
     headers and inputs (the other jobs whose results it takes as arguments). Raises InvalidArgument.
+
+    `is_blocking` returns whether the application cannot run until the jobs have been sent. Large arrays in a list of
+    rows are then not copied.
     """
     packer = _RowPacker(spec, task)
     if task is None and type(rows) is list:
         # Take the fast path as far as possible. It returns the rows that it could not pack.
         rows = packer.pack_simple_rows(rows)
+        # An iterator in the options is the application's code too, and runs later.
+        has_lazy_option = any(isinstance(option, Iterator) for option in spec.options.values())
+        packer.may_borrow = bool(rows) and not has_lazy_option and is_blocking is not None and is_blocking()
     packed = packer.packed
     packed.extend(packer.pack_bodies(rows))
 
@@ -209,6 +190,7 @@ class _RowPacker:
         self.packed = PackedJobs()
         self.headers = CallHeaders()
         self.inputs: dict[int, Inputs] = {}  # by the job's index, for the jobs that refer to other jobs
+        self.may_borrow = False  # whether the large arrays of the rows stay unchanged until they have been sent
         self._spec = spec
         self._task = task
 
@@ -218,7 +200,7 @@ class _RowPacker:
             self.packed.extend(map(values.small_packer(), rows))
         return rows[len(self.packed) :]
 
-    def pack_bodies(self, rows: Iterable[Any]) -> Iterator[bytes]:
+    def pack_bodies(self, rows: Iterable[Any]) -> Iterator[bytes | Chain]:
         """Yield the body of each row, which the caller must add to `packed` before it asks for the next."""
         task = self._task
         pack = values.small_packer()
@@ -244,7 +226,7 @@ class _RowPacker:
                 pass
             yield body or self._pack_fully(row)
 
-    def _pack_fully(self, row: Any) -> bytes:
+    def _pack_fully(self, row: Any) -> bytes | Chain:
         """Pack a row that may refer to other jobs or need the task's conversions. Raises InvalidArgument.
 
         This also records the job's `inputs` and `headers`.
@@ -261,11 +243,16 @@ class _RowPacker:
                 # Let the task check and convert the row, which has only keyword arguments.
                 row, call_headers = task._prepare((), row, False, has_inputs)
                 self.headers.add(call_headers)
-            return values.pack(row)
+            return values.pack(row, partial(self._borrow, row)) if self.may_borrow else values.pack(row)
         except InvalidArgument as error:
             if task is None:
                 raise
             raise InvalidArgument(f"job {len(self.packed)}: {error.message}", error.hint) from error
+
+    def _borrow(self, row: Any, buffers: list[Buffer]) -> bytes | Chain:
+        body, borrowed_bytes = borrow_arrays(row, buffers)
+        self.packed.borrowed_bytes += borrowed_bytes
+        return body
 
 
 def pack_task_calls(spec: JobSpec, iterables: Sequence[Iterable[Any]]) -> tuple[JobSpec, list[bytes]]:

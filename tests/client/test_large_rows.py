@@ -1,4 +1,4 @@
-"""A list of large rows is packed while it is sent, but only if nothing can change the rows meanwhile."""
+"""The large arrays in a list of rows are sent without a copy, but only if nothing can change them meanwhile."""
 
 import subprocess
 import sys
@@ -10,12 +10,13 @@ pytestmark = pytest.mark.slow
 
 # Each program has a process of its own, because pytest and other tests have threads.
 START = """
-import asyncio, os, signal, sys, tempfile, threading, time
+import asyncio, signal, subprocess, sys, tempfile
+from concurrent.futures import ThreadPoolExecutor
 import numpy as np, penstock
 from penstock.client.jobs import packed_jobs, submit
 from penstock.protocol.values import unpack
 
-endpoint, queue, pid = sys.argv[1], "rows", int(sys.argv[2])
+endpoint, queue, options = sys.argv[1], "rows", {}
 client = penstock.connect(endpoint)
 client.create_queue(queue)
 packed_jobs.MEMORY_BYTES = submit.SUBMIT_BYTES = 1 << 20
@@ -34,21 +35,19 @@ def check_stored():
 
 def run(daemon, program):
     text = START + textwrap.dedent(program)
-    command = [sys.executable, "-P", "-c", text, daemon.endpoint, str(daemon.pid)]
+    command = [sys.executable, "-P", "-c", text, daemon.endpoint]
     done = subprocess.run(command, capture_output=True, text=True, timeout=100)
     assert (done.returncode, done.stderr) == (0, "")
 
 
 def test_a_sole_thread_needs_no_temporary_file_and_a_bad_row_submits_nothing(own_daemon):
     program = """
-    packed_jobs.MEMORY_BYTES = 1 << 30
     try:
         client.submit_many(queue, [*rows, object()])
     except penstock.InvalidArgument:
         pass
     assert len(client.jobs(queue)) == 0
 
-    packed_jobs.MEMORY_BYTES = 1
     tempfile.TemporaryFile = None
     client.submit_many(queue, rows)
     change_rows()
@@ -57,17 +56,47 @@ def test_a_sole_thread_needs_no_temporary_file_and_a_bad_row_submits_nothing(own
     run(own_daemon, program)
 
 
-def test_another_thread_may_change_the_rows_while_the_call_waits(own_daemon):
+# Each of these defines `change`, which has the rows changed after they are packed and before they are sent.
+CHANGES = {
+    "thread": """
+    threads = ThreadPoolExecutor(1)
+    threads.submit(int).result()
+    change = lambda: threads.submit(change_rows).result()
+    """,
+    "signal": """
+    signal.signal(signal.SIGUSR1, lambda *_: change_rows())
+    change = lambda: signal.raise_signal(signal.SIGUSR1)
+    """,
+    "option": """
+    change = int
+    options = {"ids": (change_rows() or str(n) for n in range(8))}
+    """,
+    "process": """
+    file = tempfile.NamedTemporaryFile()
+    mapped = np.memmap(file.name, float, "w+", shape=(8, 50_000))
+    mapped[:] = [row["x"] for row in rows]
+    rows = [{"x": np.asarray(x)} for x in mapped]
+    command = [sys.executable, "-c", f"open({file.name!r}, 'r+b').write(bytes(3_200_000))"]
+    change = lambda: subprocess.run(command, check=True)
+    """,
+}
+
+
+@pytest.mark.parametrize("changer", CHANGES)
+def test_rows_may_be_changed_while_the_call_waits(own_daemon, changer):
     program = """
-    is_waiting = threading.Event()
     read_options = penstock.client.base_client.read_options
-    def change_and_resume():
-        is_waiting.wait(20)
-        change_rows()
-        os.kill(pid, signal.SIGCONT)
-    penstock.client.base_client.read_options = lambda *args: is_waiting.set() or read_options(*args)
-    threading.Thread(target=change_and_resume).start()
-    os.kill(pid, signal.SIGSTOP)
+    penstock.client.base_client.read_options = lambda *args: (change(), read_options(*args))[1]
+    client.submit_many(queue, rows, **options)
+    check_stored()
+    """
+    run(own_daemon, CHANGES[changer] + program)
+
+
+def test_borrowed_arrays_mix_with_copied_and_spilled_ones(own_daemon):
+    program = """
+    for n in 1, 2, 3, 5:
+        rows[n] = {"x": np.full(100_000, float(n))[::2]}
     client.submit_many(queue, rows)
     check_stored()
     """
