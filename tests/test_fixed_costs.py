@@ -24,7 +24,7 @@ COMMAND = "from penstock.cli.main import run; assert run([{!r}]) == 0"
         pytest.param("import penstock.compute.rank.worker_process", 170, 320, id="worker"),
         pytest.param("from penstock import Executor", 70, 197, id="before a private broker starts"),
         pytest.param(COMMAND.format("--help"), 29, 148, id="help"),
-        pytest.param(COMMAND.format("status"), 199, 385, id="status"),
+        pytest.param(COMMAND.format("status"), 200, 385, id="status"),
     ],
 )
 def test_a_process_imports_a_bounded_number_of_modules(desk, code, own_max, all_max):

@@ -31,7 +31,6 @@ from .credentials import Credentials
 from .forks import notice_fork, warn_of_unsafe_forks
 from .polling import Poll, new_poll, new_wakeup, watch
 from .socket import NodeSocket
-from .sole_thread import IO_THREAD, is_sole_thread
 from .steps import AllOf, Step, Steps, Wait, raise_in
 from .wakeup import Wakeup
 
@@ -46,6 +45,8 @@ REST_MS = 200
 _REQUEST_TYPES = (Request, Submission)  # the usual steps, which `run` recognizes faster than `_run_step` does
 
 log = logging.getLogger("penstock")
+
+IO_THREAD = "penstock-io"  # The name of the background thread, which runs none of the application's code.
 
 
 class Connection(BaseConnection):
@@ -182,6 +183,11 @@ class Connection(BaseConnection):
             elif not self._follow(deadline_ms):  # Another application thread leads, so wait for it.
                 return False
         return True
+
+    def blocks_application(self) -> bool:
+        from .sole_thread import is_sole_thread  # Only large submissions need it.
+
+        return is_sole_thread(harmless_name=IO_THREAD)
 
     def call(
         self,
@@ -400,9 +406,6 @@ class Connection(BaseConnection):
             (self._wake_io if leader == self._io_ident else self._wake_app).set()
 
     # -- the background thread -------------------------------------------------------------------------------------
-
-    def blocks_application(self) -> bool:
-        return is_sole_thread()
 
     def _run_io_thread(self) -> None:
         """Do the I/O whenever no other thread does, until the connection ends. Runs in the background thread."""

@@ -3,15 +3,15 @@
 import signal
 import sys
 import threading
-from typing import Final
 
 from zmq.utils.garbage import GarbageCollectorThread
 
-IO_THREAD: Final = "penstock-io"  # The name of each connection's background thread, which runs no code of the user's.
 
+def is_sole_thread(harmless_name: str) -> bool:
+    """Return whether none of the application's code can run while the calling thread is blocked.
 
-def is_sole_thread() -> bool:
-    """Return whether none of the application's code can run while the calling thread is blocked."""
+    Threads that are called `harmless_name` do not count.
+    """
     if "greenlet" in sys.modules:  # With gevent or eventlet, a blocking call lets other code run in the same thread.
         return False
     signal_handlers = map(signal.getsignal, signal.valid_signals())
@@ -21,7 +21,7 @@ def is_sole_thread() -> bool:
     harmless = {
         thread.ident
         for thread in threading.enumerate()
-        if thread.name == IO_THREAD or isinstance(thread, GarbageCollectorThread)
+        if thread.name == harmless_name or isinstance(thread, GarbageCollectorThread)
     }
     # Unlike `enumerate`, this also finds the threads that libraries such as Qt have started.
     return sys._current_frames().keys() - harmless == {threading.get_ident()}

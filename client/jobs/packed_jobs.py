@@ -13,7 +13,6 @@ from ...protocol.large_values import LARGE_BYTES
 from ..large.stubs import split_body
 from ..messages.in_order import PART_MAX, split_bodies
 from ..types.checks import check_iterable, is_frame
-from .borrowed_arrays import borrow_arrays
 from .inputs import Handle, Inputs, contains, with_references
 from .spec import CallHeaders, JobSpec
 from .submit import PackedLabels, log
@@ -250,6 +249,8 @@ class _RowPacker:
             raise InvalidArgument(f"job {len(self.packed)}: {error.message}", error.hint) from error
 
     def _borrow(self, row: Any, buffers: list[Buffer]) -> bytes | Chain:
+        from .borrowed_arrays import borrow_arrays  # Only large arrays need it.
+
         body, borrowed_bytes = borrow_arrays(row, buffers)
         self.packed.borrowed_bytes += borrowed_bytes
         return body
