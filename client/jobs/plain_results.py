@@ -37,7 +37,8 @@ class PlainResults:
     def read_early(self, waiting: ArrayWait, deadline: Deadline) -> Steps[None]:
         """Read the results that `waiting` has seen so far, since the client has nothing else to do meanwhile."""
         while self._is_worth_reading(waiting) and (deadline.remaining_s is None or deadline.remaining_s > SPARE_S):
-            yield from waiting.limit_to_deadline(self._read_page())
+            if not (yield from waiting.limit_to_deadline(self._read_page())):
+                break  # `waiting` may have counted a job twice.
 
     def _is_worth_reading(self, waiting: ArrayWait) -> bool:
         unread_count = waiting.counts[JobStatus.DONE] - self._read_count
@@ -46,7 +47,8 @@ class PlainResults:
     def finish(self) -> Steps[list[Any] | None]:
         """Return the results in the order of their offsets, or None if some are not plain. All jobs must be done."""
         while self._is_plain and self._read_count < self._total:
-            yield from self._read_page()
+            if not (yield from self._read_page()):
+                return None
 
         # Make sure that the results belong to exactly the requested jobs.
         by_first = self._values_by_first
@@ -55,10 +57,14 @@ class PlainResults:
             return None
         return [*chain.from_iterable(by_first[first] for first in sorted(by_first))]
 
-    def _read_page(self) -> Steps[None]:
+    def _read_page(self) -> Steps[bool]:
+        """Read the next results, and return False if there are no plain ones."""
         reply = yield from self._stream.ask(0)  # The jobs have finished, so do not wait.
-        self._stream.advance(reply)
+        has_more = self._stream.advance(reply)
         rows = reply.body["outcomes"]  # Each row is (first offset, count, status, reason).
+        if not rows:
+            return has_more
+
         # A job that was ACKED has finished without a result.
         has_results = all(status == JobStatus.DONE and reason != ACKED for _, _, status, reason in rows)
         # `other_code.find` returns the jobs that need a warning because the pool ran different code.
@@ -67,12 +73,13 @@ class PlainResults:
         if not results:
             self._is_plain = False
             self._values_by_first.clear()
-            return
+            return False
 
         # The results are in the order of the rows, so give each row the next `count` of them.
         self._read_count += len(results)
         values = iter(results)
         self._values_by_first |= {first: [*islice(values, count)] for first, count, *_ in rows}
+        return True
 
 
 def _decode(payload: bytes) -> list[Any] | None:

@@ -1,11 +1,13 @@
 """`JobArray.results` reads results while other jobs are still running."""
 
 from concurrent.futures import ThreadPoolExecutor
+from types import SimpleNamespace
 
 import pytest
 from kit.waiting import wait_until
 
 import penstock
+from penstock.client.connection.steps import Deadline
 from penstock.client.jobs import plain_results
 
 pytestmark = pytest.mark.slow
@@ -38,6 +40,20 @@ def test_early_results_wait_for_the_last_job(client, queue, pages, last):
         else:
             messages[1].reject()
             assert isinstance(results.exception(), penstock.JobFailed)
+
+
+def test_a_job_that_is_counted_twice_does_not_make_the_results_be_read_again(client, queue, pages):
+    jobs = client.submit_many(queue, range(2))
+    reader = plain_results.PlainResults(queue, [(jobs[0].offset, 2)], 0)
+    waiting = SimpleNamespace(counts={"done": 2}, over=False, limit_to_deadline=lambda steps: steps)
+    with client.consumer(queue) as consumer:
+        consumer.receive(timeout=20).complete("a")
+        jobs[0].result(20)
+        client._run(reader.read_early(waiting, Deadline(None)))
+        consumer.receive(timeout=20).complete("b")
+        jobs[1].result(20)
+    assert client._run(reader.finish()) == ["a", "b"]
+    assert pages == [["a"], ["b"]]
 
 
 def test_nothing_is_downloaded_shortly_before_the_timeout(client, queue, pages):
