@@ -11,7 +11,7 @@ FILES_MAX = 1 << 20  # The limit to assume if the system has none.
 # The numbers of two options of glibc's `mallopt`.
 M_TRIM_THRESHOLD = -1
 M_MMAP_THRESHOLD = -3
-KEPT_BYTES = 128 << 20  # A heap keeps this much free memory at its end.
+KEPT_BYTES = 32 << 20  # A heap keeps this much free memory at its end.
 MAPPED_BYTES = 32 << 20  # Only a block of this size gets pages of its own. glibc accepts no higher value.
 logger = logging.getLogger("penstock.daemon")
 
