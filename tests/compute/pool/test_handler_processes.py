@@ -1,0 +1,60 @@
+"""A restart that waits for one handler lets the others go on."""
+
+import os
+from selectors import DefaultSelector
+
+import pytest
+from kit.waiting import wait_until
+
+import penstock
+from penstock.compute.pool import handler_processes
+from penstock.compute.pool.handler_processes import HandlerProcesses
+
+pytestmark = pytest.mark.slow
+
+# This program stands in for a handler. After SIGTERM, it exits as soon as no file has the name of its source.
+PROGRAM = """
+import os, pathlib, signal, sys, time
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
+os.write(int(sys.argv[1]), b'["running", "", 0, 0]\\n')
+signal.sigwait([signal.SIGTERM])
+while pathlib.Path(__file__).with_name(sys.argv[3]).exists():
+    time.sleep(0.01)
+"""
+
+
+def test_other_handlers_go_on_while_a_restart_waits_for_a_slow_one(tmp_path, monkeypatch):
+    (tmp_path / "stand_in.py").write_text(PROGRAM)
+    monkeypatch.setattr(handler_processes, "PROGRAM", "stand_in")
+    monkeypatch.setattr(handler_processes, "SLOW_STOP_S", 0.5)
+    monkeypatch.setattr(handler_processes, "START_INTERVAL_S", 0)
+    handlers = tuple(penstock.handler(source)(lambda event: None) for source in ("first", "second"))
+    selector = DefaultSelector()
+    processes = HandlerProcesses(handlers, selector, lambda: os.environ | {"PYTHONPATH": str(tmp_path)}, (1, 2), 1000)
+
+    def run_until(phases, step=processes.pause_for_restart):
+        def has_phases():
+            step()
+            for key, _ in selector.select(0.01):
+                key.data()
+            processes.check(())
+            return [handler["phase"] for handler in processes.describe()] == phases
+
+        wait_until(has_phases, f"the handlers are {phases}")
+
+    try:
+        run_until(["running", "running"], processes.resume)
+        (tmp_path / "first").touch()
+        processes.pause_for_restart()
+        run_until(["stopping", "running"])
+
+        # The handlers do not take turns, so the restart comes to an end.
+        (tmp_path / "first").rename(tmp_path / "second")
+        run_until(["stopped", "stopping"])
+        (tmp_path / "second").unlink()
+        run_until(["stopped", "stopped"])
+        assert (processes.running, processes.restarts) == (0, 0)
+        run_until(["running", "running"], processes.resume)
+    finally:
+        processes.close()
+        selector.close()
