@@ -80,7 +80,7 @@ def may_have_acked_jobs(state: State, schedule: Schedule) -> bool:
     if queue is None or queue.kind != QUEUE:
         return False
     submitters = islice(_iterate_acked_submitters(queue), ACKED_RUNS_MAX)
-    return not {UNKNOWN, _name_submitter(schedule.name)}.isdisjoint(submitters)
+    return not {UNKNOWN, name_submitter(schedule.name)}.isdisjoint(submitters)
 
 
 def _iterate_acked_submitters(queue: Queue) -> Iterator[str]:
@@ -125,7 +125,7 @@ class ScheduledJobs:
 
         # Use the stored name and due time only if the name agrees with the submitter.
         scheduled = self._read(offset, location, outcome)
-        if scheduled is not None and _name_submitter(scheduled.name) == submitter:
+        if scheduled is not None and name_submitter(scheduled.name) == submitter:
             return scheduled
 
         # Otherwise the due time is unknown, and the job counts as scheduled only if the schedule still uses this queue.
@@ -162,7 +162,7 @@ class ScheduledJobs:
         return parse_header(_unpack_cancelled_times(payload).get(offset)) if payload else None
 
 
-def _name_submitter(schedule: str) -> str:
+def name_submitter(schedule: str) -> str:
     """Return the submitter that the broker records for the jobs of a schedule."""
     return f"{SUBMITTER_PREFIX}{schedule}"[:NAME_MAX]
 
@@ -172,4 +172,4 @@ def _find_schedule(state: State, submitter: str) -> Schedule | None:
     if len(submitter) < NAME_MAX:
         return schedules.get(submitter.removeprefix(SUBMITTER_PREFIX))
     state.work += len(schedules) // 16  # The name may have been cut off, so all schedules are compared.
-    return next((schedule for name, schedule in schedules.items() if _name_submitter(name) == submitter), None)
+    return next((schedule for name, schedule in schedules.items() if name_submitter(name) == submitter), None)

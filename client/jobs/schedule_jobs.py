@@ -1,16 +1,17 @@
 """Finds the jobs of a schedule by their due times, for its table of results and for filling its gaps."""
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ...protocol.finished_times import FinishedTimes
 from ...protocol.job_status import JobStatus
+from ...protocol.limits import ITEMS_MAX
+from ...protocol.operations import OLDEST
 from ...protocol.scheduled import SUBMITTER_PREFIX
 from ..connection.operations import describe
 from ..connection.steps import Steps
 from ..session.request import Request
 from ..types.info import ScheduleInfo
-from .job_pages import iterate_jobs
 
 if TYPE_CHECKING:
     from ..connection.connection import Connection
@@ -46,15 +47,16 @@ def read_state(name: str) -> Steps[ScheduleState]:
     )
 
 
-def find_schedule_jobs(connection: Connection, schedule: ScheduleInfo) -> ScheduleJobs:
+def find_schedule_jobs(connection: Connection, state: ScheduleState) -> ScheduleJobs:
     """Read the jobs of a schedule from its queue.
 
     Anybody who may push can submit a job that looks scheduled, so only the jobs of the schedule's owner count.
     """
+    schedule = state.info
     latest: dict[int, Mapping[str, Any]] = {}
     undated: list[Mapping[str, Any]] = []
     foreign_count = 0
-    for job in iterate_jobs(connection, schedule.queue, True):
+    for job in _iterate_candidates(connection, state):
         scheduled = job.get("scheduled")
         if scheduled is None or scheduled["name"] != schedule.name:
             continue
@@ -67,6 +69,24 @@ def find_schedule_jobs(connection: Connection, schedule: ScheduleInfo) -> Schedu
         elif "retried_as" not in job:  # Otherwise its retry is counted.
             undated.append(job)
     return ScheduleJobs(dict(sorted(latest.items())), undated, foreign_count)
+
+
+def _iterate_candidates(connection: Connection, state: ScheduleState) -> Iterator[Mapping[str, Any]]:
+    """Yield the jobs that may be the schedule's, starting with the oldest."""
+    arguments = {"queue": state.info.queue, "order": OLDEST, "limit": ITEMS_MAX, "bodies": True}
+    if state.finished is not None:  # A broker without this record would refuse the filter.
+        arguments["schedule"] = state.info.name
+
+    page: Mapping[str, Any] = {"more": True, "next": -1}
+    while page["more"]:
+        page = connection.run(_search({**arguments, "after": page["next"]}))
+        yield from page["jobs"]
+
+
+def _search(arguments: dict[str, Any]) -> Steps[Mapping[str, Any]]:
+    reply = yield Request("jobs", arguments)
+    page: Mapping[str, Any] = reply.body
+    return page
 
 
 def count_forgotten_jobs(state: ScheduleState, jobs: ScheduleJobs) -> Steps[int]:

@@ -36,7 +36,7 @@ def read_schedule(client: Client, name: str) -> ResultTable:
     state = connection.run(read_state(name))
     schedule = state.info
     zone = load_zone(schedule.tz)
-    jobs = find_schedule_jobs(connection, schedule)
+    jobs = find_schedule_jobs(connection, state)
     warnings = _describe_omissions(connection, state, jobs)
     if extra_times_ms := list_extra_rows(schedule, jobs.latest):
         warnings.append(describe_extra_rows(schedule, extra_times_ms))

@@ -3,6 +3,7 @@
 import csv
 import json
 import pickle
+from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime
 
 import pytest
@@ -10,6 +11,7 @@ from kit.scheduled import QUEUE, backfill, failing, list_done, read_table, tell_
 from kit.waiting import wait_until
 
 import penstock
+from penstock.broker.requests.job_search import _Search
 from penstock.cli.local.private_daemon import PrivateDaemon
 from penstock.client.connection.operations import report_pool
 from penstock.client.types.info import PoolInfo
@@ -57,6 +59,45 @@ def set_clock(broker, by_ms):
 
     broker._thread.call(set_on_nodes)
     broker.advance(0.001)
+
+
+def test_the_broker_lists_only_the_jobs_of_the_schedule(broker, client, monkeypatch):
+    client.schedules.add("s2", tell_time, {}, cron="@daily")
+    client.submit_many(QUEUE, [{}] * 100)
+    client.schedules.run("s2")
+    backfill(broker.endpoints, RANGE[1], RANGE[3])
+    listed = []
+    build_row = _Search._build_row
+
+    def record_row(search, offset, outcome):
+        listed.append(offset)
+        return build_row(search, offset, outcome)
+
+    monkeypatch.setattr(_Search, "_build_row", record_row)
+    assert len(read_schedule(client, "s").read_all()[1]) == 3
+    assert set(listed) == {101, 102, 103}
+
+
+def test_a_run_waits_for_all_jobs_of_its_range_and_exits_with_their_outcome(broker, client, shell):
+    backfill(broker.endpoints, "2030-10-01", "2030-10-02")
+    words = ("schedule", "run", "s", "--since", "2030-10-01", "--until", "2030-10-02", "--wait")
+    assert shell(*words, "--timeout", "1s").returncode == 6, "the earlier job has not finished"
+
+    def run_and_wait(job_id, *arguments):
+        with ThreadPoolExecutor(1) as threads:
+            command = threads.submit(shell, "schedule", "run", "s", *arguments, "--wait")
+            wait_until(lambda: client.job(job_id).status() != "unknown", "the job to be submitted")
+            broker.run_tasks(QUEUE, tell_time)
+            return command.result()
+
+    failing.add(DAYS[1])
+    failed = run_and_wait(f"{QUEUE}/2", *RANGE)
+    assert failed.returncode == 1
+    assert f"{QUEUE}/0-2" in failed.stdout
+    failing.clear()
+    assert run_and_wait(f"{QUEUE}/3", *RANGE).returncode == 0
+    assert shell.ok(*words) == ""
+    assert run_and_wait(f"{QUEUE}/4").returncode == 0
 
 
 def test_only_missing_times_are_computed_and_each_time_has_one_row(broker, client, shell, tmp_path):
