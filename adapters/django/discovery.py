@@ -3,8 +3,10 @@
 import sys
 from collections.abc import Iterator
 from importlib import import_module
+from types import ModuleType
 from typing import Any
 
+from django.apps import apps
 from django.conf import settings
 from django.tasks import base
 from django.utils.module_loading import autodiscover_modules
@@ -49,11 +51,22 @@ def framework_tasks() -> dict[str, Any]:
 
 
 def project_handlers() -> list[Any]:
-    """Return the `@penstock.handler` functions. Call this after `native_tasks`, which imports the project."""
-    defining_module = sys.modules.get("penstock.compute.tasks.handler")  # Only projects with handlers import it.
-    if defining_module is None:
+    """Return the handlers of the installed applications and of the package that has the URLconf.
+
+    Call this after `native_tasks`, which imports the project. Other imported modules may belong to other services.
+    """
+    if "penstock.compute.tasks.handler" not in sys.modules:  # Only projects with handlers import it.
         return []
-    return [*dict.fromkeys(handler for _, handler in find_instances(defining_module.Handler))]
+
+    from ...compute.tasks.handler import list_handlers
+
+    project = str(getattr(settings, "ROOT_URLCONF", "")).partition(".")[0]
+    modules = [
+        module
+        for name, module in sys.modules.copy().items()
+        if type(module) is ModuleType and (name.partition(".")[0] == project or apps.get_containing_app_config(name))
+    ]
+    return [*dict.fromkeys(handler for module in modules for handler in list_handlers(module))]
 
 
 def native_tasks() -> dict[str, Task[..., Any]]:

@@ -134,6 +134,18 @@ def test_only_the_group_that_has_failed_gets_an_event_again(broker: Broker, clie
     assert (numbers, client.describe_group("numbers", "invert").dead) == ([0], 1)
 
 
+def test_one_function_reads_several_sources(broker: Broker, client: Client) -> None:
+    @handler(["created", "updated"], send_to="changes")
+    @handler("deleted", send_to="removals")
+    def forward(number: int) -> int:
+        return number
+
+    for queue, events in {"created": [1], "updated": [2], "deleted": [3], "changes": [], "removals": []}.items():
+        fill(client, queue, events)
+    assert broker.run_handlers(forward) == Ran(done=3)
+    assert (drain(client, "changes"), drain(client, "removals"), forward(4)) == ([1, 2], [3], 4)
+
+
 def test_a_generator_that_raises_sends_nothing(broker: Broker, client: Client) -> None:
     @handler("numbers", send_to="results")
     def expand(number: int) -> Iterator[float]:

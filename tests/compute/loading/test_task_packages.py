@@ -1,5 +1,6 @@
 """A pool serves several modules and whole packages, and follows them through a reload."""
 
+import importlib
 import subprocess
 import sys
 
@@ -8,7 +9,7 @@ from kit.waiting import wait_for_log, wait_until
 
 import penstock
 from penstock.cli.local.processes import PENSTOCK
-from penstock.compute.loading.task_module import default_task, load_tasks, skipped, tasks_by_queue
+from penstock.compute.loading.task_module import default_task, load_handlers, load_tasks, skipped, tasks_by_queue
 from penstock.compute.loading.task_packages import may_define_tasks
 from penstock.compute.tasks.known import remembering_tasks
 
@@ -118,10 +119,48 @@ def test_a_filter_finds_the_unnamed_jobs_of_the_default_among_several_tasks(desk
     assert not desk.client.jobs(desk.queue, task="special")
 
 
-def test_a_task_under_another_decorator_is_reported(package, caplog):
-    package({"__init__": source("shown") + source("hidden") + "import functools\nhidden = functools.cache(hidden)\n"})
+@pytest.mark.parametrize(
+    "wrapper", ["cache(hidden)", "cache(cache(hidden))", "(lambda inner: lambda: inner())(hidden)"]
+)
+def test_a_task_under_another_decorator_is_refused(package, wrapper):
+    package({"__init__": source("shown") + source("hidden") + f"from functools import cache\nhidden = {wrapper}\n"})
+    with pytest.raises(penstock.InvalidArgument, match="skip the decorator above the task hidden in bazaar"):
+        load_tasks("bazaar")
+
+
+def test_a_wrapper_beside_its_task_is_accepted(package):
+    package({"__init__": source("shown") + "import functools\ncached = functools.cache(shown)\n"})
     assert [*load_tasks("bazaar")] == ["shown"]
-    assert "task hidden: pools do not find it under another decorator" in caplog.text
+
+
+OTHER_SERVICE = """
+import penstock
+class Order: ...
+def subscribe(source, function): penstock.handler(source)(function)
+@penstock.handler("foreign")
+def bill(order): ...
+"""
+SERVICE = """
+import penstock
+from .other import Order, bill as _bill, subscribe
+reused = penstock.handler("reused")(_bill)
+del _bill
+
+@penstock.handler(["first", "second"])
+@penstock.handler("third", group="audit")
+def record(event): ...
+
+for name in "created", "updated":
+    subscribe(name, lambda event: None)
+"""
+
+
+def test_a_module_has_the_handlers_that_it_makes_and_not_those_of_its_imports(package):
+    package({"__init__": "", "other": OTHER_SERVICE, "service": SERVICE})
+    for _ in range(2):
+        sources = [handler.source for handler in load_handlers("bazaar.service")]
+        assert sources == ["reused", "first", "second", "third", "created", "updated"]
+        importlib.reload(sys.modules["bazaar.service"])
 
 
 def test_only_decorators_that_lead_to_a_task_cause_an_import(package):

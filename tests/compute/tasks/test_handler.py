@@ -129,6 +129,9 @@ def promises_a_number(order) -> int:
     ("decorate", "error"),
     [
         (lambda: penstock.handler(returns_zero), "source is"),
+        (lambda: penstock.handler([]), "source is"),
+        (lambda: penstock.handler(["orders", 7]), "source is 7"),
+        (lambda: penstock.handler("a")(functools.wraps(penstock.handler("b")(returns_zero))(lambda _: 0)), "skip the"),
         (lambda: penstock.handler("orders", group=None), "group is None"),
         (lambda: penstock.handler("orders", send_to=""), "send_to is"),
         (lambda: penstock.handler("orders", concurrency=0), "concurrency is 0"),
