@@ -29,6 +29,7 @@ from .console import login, pages
 from .console.templates import load_all
 from .errors import PROBLEM, Problem
 from .settings import Settings
+from .workers import stop_workers
 
 METHODS: Final = ("DELETE", "GET", "HEAD", "OPTIONS", "PATCH", "POST", "PUT")
 # The response headers that scripts from other origins may read.
@@ -46,6 +47,7 @@ def new_app(settings: Settings) -> FastAPI:
         await asyncio.to_thread(_prepare, app)
         yield
         await callers.close()
+        await stop_workers()
 
     # This disables FastAPI's documentation pages too, which load scripts from other sites.
     app = FastAPI(title="Penstock", version=VERSION, openapi_url=None, lifespan=lifespan)

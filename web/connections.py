@@ -10,6 +10,7 @@ from uvicorn.protocols.http.flow_control import FlowControl
 from .upgrades import UpgradeIgnoringProtocol
 
 HEADERS_TIMEOUT_S: Final = 10.0  # Seconds within which a request's headers must arrive.
+BODY_TIMEOUT_S: Final = 30.0  # The longest pause, in seconds, that a client may make within a request's body.
 HEADERS_MAX: Final = 64 << 10  # The maximum size of a request's headers, in bytes.
 # The keep-alive timeout. It must exceed the load balancer's, or we could close a connection just as it is reused, and
 # the user would see an error. Google's load balancers keep connections for 600 s, and most others for 60 to 120 s.
@@ -43,6 +44,8 @@ class Connection(UpgradeIgnoringProtocol):
     _idle: ClassVar[dict[Connection, None]] = {}  # All idle connections of this process, longest idle first.
     _headers_timer: asyncio.TimerHandle | None = None
     _unread_timer: asyncio.TimerHandle | None = None
+    _body_timer: asyncio.TimerHandle | None = None
+    _is_in_body = False  # Whether a request has all its headers, but not all of its body.
     _has_begun = False  # Whether a request has begun in the data that is being parsed, and lacks some headers.
     _has_ended = False  # Whether a request has ended in that data.
     _header_bytes = 0  # The bytes received so far for a request whose headers are not yet complete.
@@ -58,10 +61,13 @@ class Connection(UpgradeIgnoringProtocol):
         self._mark_idle()
 
     def data_received(self, data: bytes | memoryview) -> None:
-        """Parse `data`, and enforce the time and size limits while a request's headers are incomplete."""
+        """Parse `data`, and enforce the time and size limits while a request is incomplete."""
         self._has_ended = False
         super().data_received(data)
-        # Headers usually arrive in one piece, and then need no timer.
+        # A small request usually arrives in one piece, and then needs no timer.
+        self._stop_body_timer()
+        if self._is_in_body:
+            self._expect_body()
         if self._has_begun:
             self._has_begun = False
             self._expect_headers()
@@ -77,11 +83,13 @@ class Connection(UpgradeIgnoringProtocol):
 
     def on_headers_complete(self) -> None:
         self._mark_busy()
+        self._is_in_body = True
         super().on_headers_complete()
 
     def on_message_complete(self) -> None:
         super().on_message_complete()
         self._has_ended = True
+        self._is_in_body = False
 
     def on_response_complete(self) -> None:
         super().on_response_complete()
@@ -109,7 +117,23 @@ class Connection(UpgradeIgnoringProtocol):
     def connection_lost(self, exc: Exception | None) -> None:
         self._mark_busy()
         self._stop_unread_timer()
+        self._stop_body_timer()
         super().connection_lost(exc)
+
+    def _expect_body(self) -> None:
+        self._body_timer = self.loop.call_later(BODY_TIMEOUT_S, self._drop_silent_client)
+
+    def _drop_silent_client(self) -> None:
+        """Close the connection, unless it is the server that has stopped reading."""
+        if self.flow.read_paused:
+            self._expect_body()
+        else:
+            self.transport.close()
+
+    def _stop_body_timer(self) -> None:
+        if self._body_timer is not None:
+            self._body_timer.cancel()
+            self._body_timer = None
 
     def _mark_idle(self) -> None:
         self._idle[self] = None

@@ -47,8 +47,8 @@ class _Decompressor:
             self._is_finished = len(chunk) < CHUNK_BYTES and not self._pending_input and not self._has_more
             if self._is_finished and not self._unzip.eof and self._has_begun:
                 raise Malformed("the compressed body is truncated", "send the whole body")
+            await asyncio.sleep(0)  # Let other requests run, also between gzip members that are empty.
             if chunk or self._is_finished:
-                await asyncio.sleep(0)  # Let other requests run.
                 return {"type": "http.request", "body": chunk, "more_body": not self._is_finished}
         return await self._receive()  # After the body, the only remaining message is the disconnect.
 

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
+import httpx2
 import numpy as np
 import pytest
 from kit.examples import blocks, transcript
@@ -112,9 +113,48 @@ def test_a_result_that_is_too_large_for_json_is_kept(
 def test_a_request_that_cannot_be_a_call_submits_nothing(web: TestClient, client: penstock.Client) -> None:
     client.create_queue("untouched")
     assert web.post("/v1/queues/untouched/call", json=[1]).status_code == 422
-    assert web.post("/v1/queues/untouched/call", json={}, headers={"Idempotency-Key": "a"}).status_code == 400
     assert web.post("/v1/queues/missing/call", json={}).status_code == 404
     assert client.job("untouched/0").status() == "unknown"
+
+
+def test_a_late_call_with_a_key_is_repeated_without_a_second_run(
+    web: TestClient, client: penstock.Client, url: str
+) -> None:
+    client.create_queue("keyed")
+    key = {"Idempotency-Key": "a"}
+    late = web.post("/v1/queues/keyed/call?wait_ms=1", json={"x": 1}, headers=key)
+    assert late.status_code == 504
+    assert "same Idempotency-Key" in late.json()["detail"]
+    with client.consumer("keyed") as consumer:
+        next(iter(consumer)).complete(7).wait()
+
+    for server in "/v1", url:
+        post = web.post if server == "/v1" else httpx2.post
+        answer = post(f"{server}/queues/keyed/call", json={"x": 1}, headers={**key, "Authorization": f"Bearer {KEY}"})
+        assert (answer.json(), answer.headers["Idempotent-Replayed"]) == (7, "true")
+    assert web.post("/v1/queues/keyed/call", json={"x": 2}, headers=key).status_code == 422
+    assert list_statuses(client, "keyed") == ["done"]
+
+
+def test_a_caller_that_stops_sending_is_dropped(url: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("penstock.web.connections.BODY_TIMEOUT_S", 0.05)
+    server = urlsplit(url)
+    head = f"POST /v1/queues/any/call HTTP/1.1\r\nHost: {server.netloc}\r\nAuthorization: Bearer {KEY}\r\n"
+    with socket.create_connection((server.hostname, server.port), timeout=20) as connection:
+        connection.sendall(f"{head}Content-Length: 10\r\n\r\n{{".encode())
+        assert connection.recv(100) == b""
+
+
+def test_a_caller_that_waits_for_its_result_is_not_dropped(
+    url: str, client: penstock.Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("penstock.web.connections.BODY_TIMEOUT_S", 0.05)
+    client.create_queue("patient")
+    server = urlsplit(url)
+    head = f"POST /v1/queues/patient/call?wait_ms=200 HTTP/1.1\r\nHost: {server.netloc}\r\nAuthorization: Bearer {KEY}"
+    with socket.create_connection((server.hostname, server.port), timeout=20) as connection:
+        connection.sendall(f"{head}\r\nContent-Length: 2\r\n\r\n{{}}".encode())
+        assert connection.recv(12) == b"HTTP/1.1 504"
 
 
 def test_a_late_call_gets_504_and_its_waiting_job_is_cancelled(web: TestClient, client: penstock.Client) -> None:

@@ -15,8 +15,9 @@ from fastapi.routing import APIRoute
 from pydantic import BaseModel, create_model
 
 from ...common.errors import shown
+from ..conversions import format_json
 from ..errors import PROBLEM, Malformed
-from ..plain import json_text
+from .field_bodies import FieldsRoute
 
 
 @dataclass(frozen=True)
@@ -47,7 +48,7 @@ class Answer(Response):
         super().__init__(value, status, headers)
 
     def render(self, value: Any) -> bytes:
-        return json_text(value).encode() + b"\n"
+        return format_json(value)
 
 
 # -- OpenAPI -----------------------------------------------------------------------------------------------------------
@@ -123,7 +124,7 @@ class Api(APIRouter):
     """A router whose routes' return values become JSON, and whose return types describe the responses in OpenAPI."""
 
     def __init__(self, tag: str) -> None:
-        super().__init__(tags=[tag], responses=ERRORS, dependencies=[Depends(_check_names)])
+        super().__init__(tags=[tag], responses=ERRORS, dependencies=[Depends(_check_names)], route_class=FieldsRoute)
 
     def add_api_route(self, path: str, endpoint: Callable[..., Any], **options: Any) -> None:
         """Add a route whose return value is sent as JSON, and document its responses and parameters in OpenAPI."""

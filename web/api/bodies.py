@@ -1,37 +1,36 @@
 """Parses request bodies and formats message bodies, as raw bytes, JSON or msgpack."""
 
-import json
 import re
 from base64 import b64encode
 from codecs import BOM_UTF8, BOM_UTF16_BE, BOM_UTF16_LE
 from collections.abc import Callable
-from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from hashlib import sha256
 from typing import Annotated, Any, Final
 
 import msgpack
 from fastapi import Depends, Header, Request, Response
 
-from ...client.jobs.written import mark_as_text
+from ...client.jobs.spec import JobSpec
 from ...client.messages.message import BaseMessage
 from ...client.types.headers import TRACE, TRACE_STATE, trace_id
-from ...common.errors import ProtocolError, TooLarge
+from ...common.errors import InvalidArgument, ProtocolError, TooLarge
 from ...protocol import values
-from ...protocol.digits import drop_digits, parse_exactly
+from ...protocol.headers import FROM_PARENTS
 from ...protocol.plain_bytes import strip_classes
+from ..conversions import MSGPACK as MSGPACK
+from ..conversions import pack_arguments, pack_row_value, parse_arguments
 from ..errors import Malformed
-from ..plain import run_conversion
+from ..workers import WORKER_MIN_BYTES, run_conversion
 
 JSON: Final = "application/json"
 LINES: Final = "application/x-ndjson"
 LINES_PATTERN: Final = re.compile(
     r"(application|text)/(x-|vnd\.)?(ndjson|ldjson|jsonl|json-?lines)(\+json)?"
 )  # JSON Lines has no registered media type, so accept all common spellings.
-MSGPACK: Final = "application/msgpack"
 BYTES: Final = "application/octet-stream"
-# The largest JSON or msgpack value that the server converts, in bytes. Converting it takes up to half a second and
-# blocks all other requests.
+# The largest JSON or msgpack value that the server converts, in bytes. A worker may need seconds and a few
+# hundred MiB for it.
 VALUE_MAX: Final = 8 << 20
 PANDAS_MAX: Final = 128 << 20  # The limit for a result with a data frame or Series, whose columns are decoded quickly.
 MESSAGES_MAX: Final = 100_000  # The most messages in one request, which matches the broker's default limit.
@@ -54,38 +53,48 @@ def accepts(request: Request, kind: str) -> bool:
 
 
 async def read_job(request: Request, queue: str, options: dict[str, Any]) -> tuple[Any, dict[str, Any]]:
-    """Return the arguments in the request body, and the options with which the task's annotations convert them."""
-    arguments = await read_value(request, parse_exactly)
+    """Return the arguments in the request body, and the options with which the task's annotations convert them.
+
+    Large arguments are returned as `PackedArguments`, which only `commit_items` can submit.
+    """
+    body, is_packed = await _read_value_body(request)
+    if len(body) < WORKER_MIN_BYTES:
+        arguments, digits = parse_arguments(body, is_packed)
+    else:
+        arguments = await run_conversion(len(body), pack_arguments, body, is_packed)
+        digits = "" if isinstance(arguments, bytes) else arguments.digits
+
     if isinstance(arguments, bytes):  # msgpack's bytes are not arguments, but a plain message.
         return arguments, options
-
-    def split_digits() -> tuple[Any, dict[str, Any]]:
-        text_options = mark_as_text(queue, arguments, options)
-        with suppress(RecursionError):
-            return drop_digits(arguments), text_options  # Plain floats are packed much faster.
-        return arguments, text_options
-
-    return await run_conversion(len(await request.body()), split_digits)
+    return arguments, {**options, "task": JobSpec(queue, options.get("task"), {}).as_text([digits])}
 
 
-async def read_value(request: Request, loads: Callable[[bytes], Any] = json.loads) -> Any:
-    """Parse the request body as JSON or msgpack. Raise Malformed if it is invalid, and TooLarge if it is too large."""
+async def read_row_value(request: Request) -> bytes:
+    """Return the request body as the packed value of a row. Raise Malformed or TooLarge."""
+    body, is_packed = await _read_value_body(request)
+    return await run_conversion(len(body), pack_row_value, body, is_packed)
+
+
+async def _read_value_body(request: Request) -> tuple[bytes, bool]:
+    """Return a body that holds one value, and whether it is msgpack. Raise TooLarge if it is too large."""
     body = await request.body()
-    is_packed = media_type(request) == MSGPACK
     if len(body) > VALUE_MAX:
         size = f"the value has {len(body)} bytes, but the limit is {VALUE_MAX}"
         raise TooLarge(size, "send it with the Python client")
-
-    try:
-        return values.unpack(body) if is_packed else await run_conversion(len(body), lambda: loads(body))
-    except (ValueError, RecursionError, ProtocolError) as error:
-        name = "msgpack" if is_packed else "JSON"
-        raise Malformed(f"the body is not valid {name}: {error}", f"send JSON, or {MSGPACK}") from error
+    return body, media_type(request) == MSGPACK
 
 
 async def make_packed_response(data: bytes | None) -> Response:
     """Return a result as msgpack, in the plain form that clients in all languages can read."""
-    return Response(await run_conversion(len(data or b""), lambda: strip_classes(data or b"")), media_type=MSGPACK)
+    data = data or b""
+    return Response(await run_conversion(len(data), strip_classes, data), media_type=MSGPACK)
+
+
+async def make_json_response[*Arguments](
+    size: int, format_body: Callable[[*Arguments], bytes], *arguments: *Arguments
+) -> Response:
+    """Return a response with the JSON that `format_body` makes of `size` bytes of packed values."""
+    return Response(await run_conversion(size, format_body, *arguments), media_type=JSON)
 
 
 def check_result_size(data: bytes) -> None:
@@ -116,15 +125,24 @@ async def read_messages(request: Request) -> tuple[list[bytes], dict[str, Any] |
         headers = {"content-type": request.headers["content-type"]} if content_type else None
         return [body], headers
 
+    return _unpack_messages(body), None
+
+
+def _unpack_messages(body: bytes) -> list[bytes]:
+    """Return the items of a msgpack list of bin values. Raise Malformed for any other body."""
+    # Containers are refused before they are built, because millions of them would hold up other requests.
+    unpacker = msgpack.Unpacker(max_buffer_size=len(body), max_array_len=0, max_map_len=0)
+    hint = f"send a list of at most {MESSAGES_MAX} bin values, one for each message"
     try:
-        messages = msgpack.unpackb(body, max_array_len=MESSAGES_MAX)
+        unpacker.feed(body)
+        count = unpacker.read_array_header()
+        messages = [unpacker.unpack() for _ in range(min(count, MESSAGES_MAX))]
     except Exception as error:  # msgpack raises many exception types, and all of them mean that the body is invalid.
-        raise Malformed(
-            f"the body is not valid msgpack: {error}", "send a list of bin, one for each message"
-        ) from error
-    if type(messages) is not list or not all(type(message) is bytes for message in messages):
-        raise Malformed("the body is not a list of msgpack bin values", "send one bin value per message")
-    return messages, None
+        raise Malformed(f"the body is not a valid msgpack list of bin values: {error}", hint) from error
+    is_whole = len(messages) == count and unpacker.tell() == len(body)
+    if not is_whole or not all(type(message) is bytes for message in messages):
+        raise Malformed("the body is not a list of msgpack bin values", hint)
+    return messages
 
 
 def get_trace_headers(request: Request) -> dict[str, Any]:
@@ -157,24 +175,34 @@ class Received:
 
     @classmethod
     def of(cls, message: BaseMessage, jobs: bool) -> Received:
-        """Convert a message for a response. With `jobs`, decode its body as a job's arguments, and otherwise as text.
+        """Convert a message for a response. Only a leased message has a lease token.
 
-        A body that cannot be decoded is given as base64. Only a leased message has a lease token.
+        With `jobs`, `arguments` has the packed body until `unpack_arguments` is called. Otherwise the body is given as
+        text, or as base64 if it is not UTF-8.
         """
-        text = data = arguments = None
-        try:
-            if jobs:
-                arguments = message.arguments
-            else:
+        text = data = None
+        if jobs and FROM_PARENTS in message.all_headers:
+            raise InvalidArgument(f"job {message.id} has the results of other jobs as arguments", "run it in a pool")
+        if not jobs:
+            try:
                 text = message.body.decode()
-        except ProtocolError, UnicodeDecodeError:
-            data = b64encode(message.body).decode()
+            except UnicodeDecodeError:
+                data = b64encode(message.body).decode()
 
         token = getattr(message, "lease_token", None)
         return cls(
             message.id, token, message.attempt, message.failures, message.timestamp, message.key, message.headers,
-            text, data, arguments,
+            text, data, message.body if jobs else None,
         )  # fmt: skip
+
+    def unpack_arguments(self) -> Received:
+        """Return the message with its job's arguments decoded, or as base64 if they cannot be decoded."""
+        if self.arguments is None:
+            return self
+        try:
+            return replace(self, arguments=values.unpack(self.arguments))
+        except ProtocolError:
+            return replace(self, arguments=None, base64=b64encode(self.arguments).decode())
 
 
 async def _make_once_id(

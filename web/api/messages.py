@@ -10,9 +10,9 @@ from fastapi import Depends, Query, Request, Response
 
 from ...client.async_client import AsyncClient
 from ...client.messages.message import BaseMessage
-from ...client.messages.shared_leases import LeasedMessage
+from ...client.messages.shared_leases import LeasedMessage, SettlementPlan
 from ...client.tables.transaction import BaseTransaction
-from ...common.errors import InvalidArgument
+from ...common.errors import InvalidArgument, TooLarge
 from ...protocol.headers import KEY, SET_BY_CLIENTS
 from ...protocol.kinds import FLAG, MAP, ListOf, Text
 from ...protocol.limits import ANSWER_BYTES, LEASES_MAX, REASON_MAX
@@ -20,10 +20,21 @@ from ...protocol.message_options import PROPERTIES
 from ...protocol.operations import OPERATIONS
 from ...protocol.queue_options import QUEUE, TOPIC
 from ..access import Caller
+from ..conversions import PackedArguments, format_json
 from ..errors import Problem
-from ..plain import run_conversion
 from .answers import Answer, Api, Page
-from .bodies import BYTES, LINES, MSGPACK, REPLAY_HEADERS, Once, Received, accepts, get_trace_headers, read_messages
+from .bodies import (
+    BYTES,
+    LINES,
+    MSGPACK,
+    REPLAY_HEADERS,
+    Once,
+    Received,
+    accepts,
+    get_trace_headers,
+    make_json_response,
+    read_messages,
+)
 from .kinds import Fields, Limit, Name, Offset, QueryOptions, QueueName, Validated, Wait, for_client
 from .queues import describe_as
 
@@ -101,7 +112,11 @@ async def commit_items(
     options["headers"] = {**(headers or {}), **trace} or None
     async with client.transaction(once) as transaction:
         for number, item in enumerate(items, 1):
-            transaction.send(queue, item, **options)
+            if type(item) is PackedArguments:
+                transaction.send(queue, {}, **options)  # This validates the options, and builds the job's headers.
+                transaction._batches[-1].bodies[-1] = item.data
+            else:
+                transaction.send(queue, item, **options)
             if number % YIELD_EVERY == 0:
                 await asyncio.sleep(0)  # Let other requests run.
     if transaction.differs:
@@ -144,9 +159,13 @@ async def publish_to_topic(
 # -- looking -----------------------------------------------------------------------------------------------------------
 
 
-async def _respond_with_page(messages: Sequence[BaseMessage], jobs: bool) -> Response:
+async def _respond_with_page(messages: Sequence[BaseMessage], jobs: bool, next: str | None = None) -> Response:
     size = sum(len(message.body) for message in messages)
-    return await run_conversion(size, lambda: Answer(Page([Received.of(message, jobs) for message in messages])))
+    return await make_json_response(size, _format_page, [Received.of(message, jobs) for message in messages], next)
+
+
+def _format_page(messages: list[Received], next: str | None) -> bytes:
+    return format_json(Page([message.unpack_arguments() for message in messages], next))
 
 
 @api.get("/queues/{name}/messages", response_model=Page[Received])
@@ -156,10 +175,10 @@ async def peek(name: QueueName, client: Caller, limit: Limit = 10, jobs: Flag = 
     return await _respond_with_page(await client.peek(name, limit, max_bytes=ANSWER_BYTES), jobs)
 
 
-@api.get("/topics/{name}/messages")
+@api.get("/topics/{name}/messages", response_model=Page[Received])
 async def read(
     name: QueueName, client: Caller, wait: Wait, limit: Limit = 100, after: Offset | None = None
-) -> Page[Received]:
+) -> Response:
     """Read a topic's messages after the offset `after`, or from the oldest message.
 
     If there are none yet, waits up to `wait_ms` for the next message. Pass `next` as `after` to continue.
@@ -174,12 +193,12 @@ async def read(
     messages = []
     size = 0
     async for message in client.replay(name, start, start + limit):
-        messages.append(Received.of(message, False))
+        messages.append(message)
         size += len(message.body)
         if size >= ANSWER_BYTES:
             break
     # `next` is the offset of the last message that was read or skipped, or None if there is no such message.
-    return Page(messages, str(start + len(messages) - 1) if messages or start else None)
+    return await _respond_with_page(messages, False, str(start + len(messages) - 1) if messages or start else None)
 
 
 # -- leasing and settling ----------------------------------------------------------------------------------------------
@@ -298,5 +317,25 @@ async def settle(client: Caller, orders: Annotated[dict[str, Any], Fields(SETTLE
     # The client takes the reason with each token, as a dictionary from lease tokens to reasons.
     if error is not None:
         arguments |= {op: dict.fromkeys(arguments[op], error) for op in ("nack", "reject") if op in arguments}
+    packed_results = _plan_packed_results(client, arguments)
     refused = await client.settle(**arguments)
+    if packed_results is not None:
+        refused |= await client._run(packed_results.execute())
     return Settled({token: Problem.of(error) for token, error in refused.items()})
+
+
+def _plan_packed_results(client: AsyncClient, arguments: dict[str, Any]) -> SettlementPlan | None:
+    """Move the results from `arguments` into a plan if `parse_settlement` has packed them. JSON has no bytes."""
+    if not any(type(result) is bytes for result in arguments.get("complete", {}).values()):
+        return None
+
+    results = arguments.pop("complete")
+    other_tokens = {token for op, kind in SETTLE.items() if kind is TOKENS for token in arguments.get(op, ())}
+    plan = SettlementPlan(client.max_message)
+    for token, packed in results.items():
+        if token in other_tokens:
+            raise InvalidArgument(f"{token} is given twice", "give each token only once")
+        if len(packed) > client.max_message:
+            raise TooLarge(f"the result of {token} has {len(packed)} bytes", f"at most {client.max_message}")
+        plan._add("complete", token, {}, packed)
+    return plan

@@ -5,15 +5,16 @@ from typing import Annotated
 
 from fastapi import Request, Response
 
-from ...client.tables.rows import Row
+from ...client.session.request import Request as BrokerRequest
+from ...client.tables.rows import PackedRow, Row, check_key, read_rows, rows_of
 from ...common.errors import NotFound
 from ...protocol.kinds import Text
 from ...protocol.limits import ROW_KEY_BYTES
 from ...protocol.operations import VERSION
 from ..access import Caller
-from ..plain import THREAD_MIN_BYTES, run_conversion
-from .answers import Answer, Api, Page
-from .bodies import VALUE_BODY, read_value
+from ..conversions import format_json, format_row
+from .answers import Api, Page
+from .bodies import VALUE_BODY, make_json_response, read_row_value
 from .kinds import Flag, Limit, QueueName, RowKey, Ttl, Validated
 
 api = Api("tables")
@@ -34,19 +35,28 @@ async def scan(
     name: QueueName, client: Caller, prefix: Prefix = "", after: Prefix = "", reverse: Flag = False, limit: Limit = 100
 ) -> Response:
     """List the rows whose keys start with `prefix`, in key order."""
-    rows = [row async for row in client.table(name).scan(prefix, after, reverse=reverse, limit=limit)]
-    page = Page(rows, rows[-1].key if len(rows) == limit else None)
-    # Always convert in a thread, because the size of the values is unknown.
-    return await run_conversion(THREAD_MIN_BYTES, lambda: Answer(page))
+    cursor = client.table(name)._scan(prefix, after, reverse, limit)
+    rows: list[PackedRow] = []
+    while not cursor.is_over:
+        rows += await client._run(cursor.read_packed_page())
+    size = sum(len(row.data) for row in rows)
+    return await make_json_response(size, _format_page, rows, rows[-1].key if len(rows) == limit else None)
 
 
-@api.get("/tables/{name}/rows/{key:path}")
-async def get(name: QueueName, key: RowKey, client: Caller) -> Row:
+def _format_page(rows: list[PackedRow], next: str | None) -> bytes:
+    return format_json(Page([row.unpacked() for row in rows], next))
+
+
+@api.get("/tables/{name}/rows/{key:path}", response_model=Row)
+async def get(name: QueueName, key: RowKey, client: Caller) -> Response:
     """Return a row."""
-    row = await client.table(name).get(key)
+    request = BrokerRequest("rows_get", {"rows": [[name, check_key(key)]]})
+    reply = await client._run(read_rows(client._connection, request))
+    (fields,) = reply.body["rows"]
+    (row,) = rows_of([None if fields is None else (key, *fields)], reply.data)
     if row is None:
         raise NotFound(f"table {name} has no row {key!r}", "GET /v1/tables/NAME/rows lists them")
-    return row
+    return await make_json_response(len(row.data), format_row, row)
 
 
 @api.put("/tables/{name}/rows/{key:path}", openapi_extra=VALUE_BODY)
@@ -63,7 +73,11 @@ async def put(
     With `version`, the write succeeds only if the row has that version. Version 0 requires that the row does not exist.
     """
     ttl = None if ttl_ms is None else ttl_ms / 1000
-    return Written(await client.table(name).put(key, await read_value(request), version, ttl=ttl))
+    packed = await read_row_value(request)
+    async with client.transaction() as transaction:
+        transaction._put_packed(name, key, packed, version, ttl=ttl)
+    assert transaction.version is not None
+    return Written(transaction.version)
 
 
 @api.delete("/tables/{name}/rows/{key:path}", status_code=204)

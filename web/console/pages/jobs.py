@@ -2,7 +2,6 @@
 
 import time
 from collections.abc import AsyncIterator, Collection, Mapping, Sequence
-from functools import partial
 from typing import Any, Final, NamedTuple, cast
 
 from fastapi import Request
@@ -18,7 +17,8 @@ from ....common.units import duration_ms
 from ....protocol.job_status import SEARCHED, UNFINISHED, JobStatus
 from ....protocol.limits import ITEMS_MAX
 from ....protocol.queue_options import QUEUE
-from ...plain import convert_top_level, json_text, run_conversion
+from ...plain import convert_top_level, json_text
+from ...workers import run_conversion
 from ..bodies import LINE_MAX, value_text
 from ..page import Done, action, page, router, run_bulk_action, view_of
 from ..templates import cut
@@ -234,7 +234,7 @@ async def download(request: Request) -> Response:
                 chunk = job_page.jobs[start : start + RESULTS_PER_FETCH]
                 outcomes = await _fetch_outcomes(view, chunk)
                 result_bytes = sum(len(outcome.data or b"") for outcome in outcomes)
-                yield await run_conversion(result_bytes, partial(_format_lines, chunk, outcomes))
+                yield await run_conversion(result_bytes, _format_lines, chunk, outcomes)
             if job_page.next is None:
                 return
             job_page = await anext(pages)
