@@ -12,7 +12,8 @@ joblib has no entry points for backends, so your program must import this module
   All hosts of the pools must share the directory, and the program and the pools must run as the same user.
 - Nested calls run one after the other on the same rank. Calls that need shared memory, such as the trees of a random
   forest, stay in the process that makes them.
-- If a call fails, its exception is raised, and all other calls are cancelled, including the running ones.
+- If a call fails or the `timeout` passes, the exception is raised, and all other calls are cancelled. Running calls are
+  killed at once, whatever the pool's `--cancel-grace` is.
 - Changes to a `numpy.memmap` argument reach its file.
 """
 

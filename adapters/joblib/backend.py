@@ -13,6 +13,7 @@ from ...client.jobs.functions import FUNCTIONS_QUEUE
 from ...client.types.message_options import JobOptions
 from ...executor.executor import Executor, submitter_of
 from ...executor.futures.futures import JobFuture
+from ...protocol.headers import NO_GRACE
 from .arrays import ArrayFolder, count_shared_arrays, run, run_isolated
 
 LEAST_JOBS: Final = 2  # With n_jobs=1, joblib would bypass the backend and run the calls in the calling process.
@@ -38,6 +39,8 @@ class PenstockBackend(AutoBatchingMixin, ParallelBackendBase):
         **options: Unpack[JobOptions],
     ) -> None:
         super().__init__(nesting_level=nesting_level, inner_max_num_threads=inner_max_num_threads)
+        # A joblib call does not check whether it was cancelled, so a grace period would only keep its worker busy.
+        options["headers"] = {**(options.get("headers") or {}), NO_GRACE: True}
         self._connect = partial(Executor, endpoint, queue=queue, pickled_results=True, **options)
         self._open_executor: Executor | None = None
         self._arrays: ArrayFolder | None = None  # The shared directory for large arrays, if `configure` has set one up.
@@ -121,7 +124,7 @@ class PenstockBackend(AutoBatchingMixin, ParallelBackendBase):
         return SequentialBackend(nesting_level=(self.nesting_level or 0) + 1), None
 
     def abort_everything(self, ensure_ready: bool = True) -> None:
-        """Cancel all pending calls. joblib calls this after a call has failed or the program was interrupted."""
+        """Cancel all calls, and kill the running ones. joblib calls this after a failure, a timeout or Ctrl-C."""
         self._executor.cancel_all()
 
     def terminate(self) -> None:

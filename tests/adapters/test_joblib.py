@@ -102,3 +102,27 @@ def test_a_failure_is_raised_as_it_was_and_the_other_calls_are_cancelled(endpoin
         parallel(work, [600], timeout=0.1)
     with penstock.connect(endpoint) as client:
         wait_until(lambda: client.count_jobs(FUNCTIONS_QUEUE)["cancelled"] == 3, "the other calls to be cancelled")
+
+
+def test_the_running_calls_of_a_failed_loop_free_their_workers_without_a_grace_period(tmp_path: Path) -> None:
+    def hang_or_fail(hangs: bool) -> None:
+        import time
+
+        started = tmp_path / "started"
+        if hangs:
+            started.touch()
+            time.sleep(600)
+        for _ in range(6_000):
+            if started.exists():
+                raise KeyError("the other call is running")
+            time.sleep(0.01)
+
+    importlib.import_module("penstock.adapters.joblib")
+    with (
+        function_pool(tmp_path, ranks=2, cancel_grace_s=600) as endpoint,
+        penstock.connect(endpoint) as client,
+        joblib.parallel_config(backend="penstock", endpoint=endpoint, headers={"study": "a"}),
+    ):
+        with pytest.raises(KeyError):
+            parallel(hang_or_fail, [True, False], n_jobs=2)
+        wait_until(lambda: client.pools()[0].restarts == 1, "the worker of the hanging call to be replaced")

@@ -3,6 +3,7 @@
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
+from typing import Any
 
 from penstock import connect
 from penstock.cli.local.private_daemon import PrivateDaemon
@@ -15,10 +16,10 @@ from .waiting import wait_until
 
 @contextmanager
 def function_pool(
-    folder: Path, ranks: int, python_path: str = "", tasks: str = "", programs: bool = False
+    folder: Path, ranks: int, python_path: str = "", tasks: str = "", programs: bool = False, **settings: Any
 ) -> Iterator[str]:
     """The endpoint of the broker. `folder`: for the files of the pool; `tasks`: a module with tasks; `programs`: the
-    pool runs them, too."""
+    pool runs them, too; `settings`: further fields of `PoolConfig`."""
     with PrivateDaemon() as daemon, connect(daemon.endpoint) as client:
         config = PoolConfig(
             daemon.endpoint,
@@ -30,6 +31,7 @@ def function_pool(
             allow_commands=programs,
             env={"PYTHONPATH": python_path},
             state_dir=folder,
+            **settings,
         )
         pool = spawn_pool(config, log=folder / "pool.log")
         try:
