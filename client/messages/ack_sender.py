@@ -370,7 +370,7 @@ class AckSender:
             if isinstance(error, (LeaseLost, SessionExpired)):
                 self.lost += settlement.count
             if isinstance(error, LeaseLost):
-                # The broker's hint mentions neither cancellation nor the retention of a topic.
+                # The broker's hint names only some of the causes.
                 error.hint = lost_hint(self._group)
             # Limit the warnings about outputs, because the same messages are refused again and again while the queue
             # of their outputs is full or missing.

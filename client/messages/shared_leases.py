@@ -6,7 +6,7 @@ client of the user can settle it until the lease ends. No process has to keep an
 """
 
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from types import SimpleNamespace
 from typing import Any, Final, NamedTuple
 
@@ -38,6 +38,12 @@ EARLY_REPLY_PAUSE_S = 0.2  # the pause before the next pull if the broker answer
 NOTHING: Mapping[str, Any] = {}
 # after these errors, it is unknown whether the broker has carried out the request
 UNKNOWN_OUTCOME_ERRORS = (Closed, NoQuorum, SessionExpired, Timeout)
+# The hint for LeaseLost. A token does not say whether its message is in a queue or a topic, so the hint covers both.
+LOST_HINT: Final = (
+    "the message was already settled, or its job was cancelled; its group was moved with `group seek`; its queue, "
+    "topic or group was deleted; the topic's retention has deleted it; the lease belongs to another user; or the lease "
+    "has expired, and another consumer may process the message again"
+)
 _TOKEN: Final = re.compile(r"([A-Za-z0-9._-]{1,200})/(\d{1,19})@(\d{1,19})")
 
 
@@ -172,7 +178,11 @@ class SettlementPlan:
 
     def _handle_refusal(self, settlement: Settlement, error: PenstockError) -> dict[str, PenstockError]:
         """Return {lease token: error} for the messages that a refusal concerns, and plan to send the rest again."""
-        lost_ranges = error.ranges if isinstance(error, LeaseLost) else ()
+        lost_ranges: Sequence[tuple[int, int]] = ()
+        if isinstance(error, LeaseLost):
+            lost_ranges = error.ranges
+            error.hint = LOST_HINT
+
         refused: dict[str, PenstockError] = {}
         # Each range has exactly one message. If the broker has named the lost messages, the others are sent again.
         for index, (offset, _) in enumerate(settlement.ranges):

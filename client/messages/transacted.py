@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 from ...common.errors import InvalidArgument, LeaseLost, PenstockError, shown
 from ..connection.base_connection import BaseConnection
 from ..connection.steps import Steps, Wait
-from .delivery import Delivery
+from .delivery import Delivery, lost_hint
 from .message import BaseMessage
 from .tracked_sends import Outputs, Receiver, wait_for_lanes
 
@@ -121,6 +121,9 @@ class TransactedMessages:
         """After a refused transaction, let the application settle the messages again, unless they are lost."""
         # the error does not say which leases have ended, so renew them all to find out
         if isinstance(error, LeaseLost):
+            # The broker's hint names only some of the causes. Without messages, the lease is that of a hold.
+            hints = dict.fromkeys(lost_hint(delivery.consumer.group) for delivery in self._deliveries)
+            error.hint = "; ".join(hints) or error.hint
             with self._connection.lock:
                 renewals = [delivery.consumer.renew(delivery) for delivery in self._deliveries]
             yield Wait(lambda: all(renewal.done for renewal in renewals))

@@ -274,6 +274,38 @@ def test_an_ack_of_a_message_that_the_topic_has_deleted_names_the_retention(brok
                 message.ack().wait()
 
 
+@pytest.mark.parametrize("way", ["consumer", "transaction", "token"])
+@pytest.mark.parametrize("group", ["readers", ""])
+def test_a_refused_ack_names_a_moved_group_and_a_deleted_queue(broker: Broker, group: str, way: str) -> None:
+    with broker.connect() as client:
+        create = client.create_topic if group else client.create_queue
+        create("news")
+        if group:
+            client.create_group("news", group)
+        client.producer("news").send(b"old").wait()
+        if way == "token":
+            message: Any = client.lease_messages("news", group=group)[0]
+        else:
+            consumer = client.consumer("news", group=group, prefetch=0)
+            message = consumer.receive()
+
+        if group:
+            client.seek_group("news", group, "earliest")
+        else:
+            client.delete("news")
+
+        def ack() -> None:
+            if way == "token":
+                raise client.settle(ack=[message.lease_token])[message.lease_token]
+            if way == "consumer":
+                message.ack().wait()
+            with client.transaction() as transaction:
+                transaction.ack(message)
+
+        with pytest.raises(penstock.LeaseLost, match="moved with `group seek`" if group else "queue.* was deleted"):
+            ack()
+
+
 @pytest.mark.parametrize("options", [{}, {"wait": "10ms"}, {"consistency": "local"}])
 def test_latest_is_the_moment_of_the_call(client: penstock.Client, topic: str, options: dict[str, Any]) -> None:
     publish(client, topic, b"old")
