@@ -4,6 +4,7 @@ import contextlib
 import logging
 import os
 import secrets
+import socket
 from random import SystemRandom
 
 import zmq
@@ -68,7 +69,7 @@ def make_node(
         "node": config.node.id, "cluster": config.cluster.name,
         "primary": advertised_endpoint(config, client_socket.endpoints[0]), "version": VERSION, "pid": os.getpid(),
         "data": str(store.directory.absolute()), "durability": config.storage.durability, "started_ms": now_ms,
-        "recovery_ms": 0,
+        "recovery_ms": 0, "host": socket.gethostname(),
     }  # fmt: skip
     surroundings = Surroundings(
         node_info,
