@@ -2,6 +2,7 @@
 
 from collections import Counter
 from typing import NamedTuple
+from zlib import crc32
 
 import pytest
 from kit.lab import Lab
@@ -42,6 +43,9 @@ class Deploy(Lab):
         about |= {"phase": "ready", "tasks": "", "runs": [["q", "fit"]], "code": self.outlines[host]}
         about["parameters"] = [self.outlines[host]]
         self.pools[host].ask("pool_report", queues=["q"], host=host, name="p", release=VERSION, **about)
+
+    def format_code(self, host):
+        return f"{crc32(self.outlines[host].encode()):010x}"
 
     def occupy(self, host):
         """Give a pool a long job that no other pool accepts."""
@@ -137,6 +141,48 @@ def test_no_job_dies_before_the_pools_report_to_a_new_primary():
     lab.restart()
     lab.run()
     assert lab.dead == 0
+
+
+def restart_without_the_new_pool(ending):
+    """Return a deploy in which job 1 was left to the pool b, which was gone when the broker restarted."""
+    lab = Deploy({"a": OLD, "b": NEW}, step_ms=500)
+    lab.occupy("b")
+    lab.run([Call("scale x")], until=lambda: lab.refused[1])
+    if ending == "stopped":
+        lab.pools["b"].ask("bye")
+    lab.lose("b")
+    lab.wait(1_000)
+    lab.restart()
+    return lab
+
+
+@pytest.mark.parametrize("ending", ["stopped", "lost"])
+def test_a_job_outlives_a_restart_of_the_broker_and_of_its_version(ending):
+    lab = restart_without_the_new_pool(ending)
+    lab.wait(120_000)
+    assert lab.dead == 0
+    lab.start("b")
+    lab.run(until=lambda: 1 in lab.done)
+    assert (lab.dead, lab.ran_on[1]) == (0, "b")
+
+
+def test_after_a_restart_only_earlier_jobs_wait_for_a_missing_version_and_only_for_ten_minutes():
+    lab = restart_without_the_new_pool("stopped")
+    assert lab.run([Call("scael")], until=lambda: lab.dead) <= FIRST_REPORT_MS
+    assert lab.dead == 1
+    assert DEPLOY_MS - FIRST_REPORT_MS <= lab.run(until=lambda: lab.dead > 1) <= DEPLOY_MS + 35_000
+
+
+def test_a_misspelt_job_does_not_wait_for_code_that_a_restart_has_replaced():
+    lab = Deploy({"a": OLD}, step_ms=500)
+    lab.run([Call("x", HOUR_MS), Call("scael")], until=lambda: lab.is_running("a"))
+    lab.lose("a")
+    lab.wait(1_000)
+    lab.restart()
+    lab.outlines["b"] = NEW
+    lab.start("b")
+    lab.report("b")
+    assert lab.run(until=lambda: lab.dead) <= FIRST_REPORT_MS + 1_000
 
 
 def test_a_pool_that_never_reports_to_a_new_primary_delays_a_misspelt_job_only_briefly():

@@ -35,9 +35,13 @@ class Lab:
         self._step()
 
     def start(self, host):
-        name = pool_client_name("p", host, next(self._pids), "0" * 10, False)
+        name = pool_client_name("p", host, next(self._pids), self.format_code(host), False)
         self.pools[host], self._running[host] = Client(self.world, name, key=self._key), []
         self._pulls.pop(host, None)
+
+    def format_code(self, host):
+        """Return the version of the code that the pool of this host runs."""
+        return "0" * 10
 
     def lose(self, host):
         self.world.node.blocking.waiting.remove_routes([self.pools.pop(host).route])
