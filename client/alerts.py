@@ -178,7 +178,7 @@ def find_pool_alerts(pools: Iterable[PoolInfo]) -> list[Alert]:
 
 
 def find_handler_alerts(pools: Iterable[PoolInfo]) -> list[Alert]:
-    """Return alerts for the handlers that cannot start, or that wait for the queue to which they send."""
+    """Return alerts for the handlers that cannot start, wait for the queue to which they send, or seem to hang."""
     return [
         Alert(POOL, f"Handler {handler.name} on {pool.host}", handler.problem, True, "penstock pool list")
         for pool in pools

@@ -2,8 +2,9 @@
 
 import inspect
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from concurrent.futures import Future
+from dataclasses import dataclass
 from types import AsyncGeneratorType, CoroutineType, GeneratorType
 from typing import TYPE_CHECKING, Any, Final
 
@@ -21,6 +22,7 @@ if TYPE_CHECKING:
 PAUSES_S: Final = 0.0, 0.25, 0.5, 1.0, 2.0, 3.0  # After one, two, ... different messages have failed in a row.
 RETRY_SHARE: Final = 0.25  # A retry gets this share of the pause, so that a few bad messages do not stall a service.
 FAILED_MAX: Final = 10_000
+LABEL_ATTRIBUTE: Final = "_penstock_label"
 # These errors blame no message, and the next message may fare better.
 TRANSIENT_ERRORS: Final = (
     errors.QueueFull, errors.StorageFull, errors.LimitReached, errors.LeaseLost, errors.SessionExpired,
@@ -30,6 +32,28 @@ UNFINISHED_TYPES: Final = CoroutineType, GeneratorType, AsyncGeneratorType, Futu
 ASYNCIO_HINT: Final = "for `async def`, use connect_async() and `await consumer.run(handler)`"
 
 log = logging.getLogger("penstock")
+
+
+@dataclass
+class HandlerLabel:
+    """What the log says about a function with `@penstock.handler`. `max_failures` is the option of its source."""
+
+    title: str
+    max_failures: int | None = None
+
+    def attach[F](self, function: F) -> F:
+        """Make `run` use this label for the failures of a function, and return the function."""
+        vars(function)[LABEL_ATTRIBUTE] = self
+        return function
+
+    def describe_next(self, message: BaseMessage) -> str:
+        """Return what happens to a message that is about to be nacked."""
+        failures = message.failures + 1
+        if self.max_failures is None:
+            return "it will be retried"
+        if failures < self.max_failures:
+            return f"it will be retried, after failure {failures} of {self.max_failures}"
+        return f"it becomes a dead letter, after failure {failures} of {self.max_failures}"
 
 
 class Handling:
@@ -42,6 +66,9 @@ class Handling:
             raise InvalidArgument(f"handler is {shown(handler)}", "give a function such as `def handle(message):`")
         self.pause_s = 0.0
         self._consumer = consumer
+        label = getattr(handler, LABEL_ATTRIBUTE, None)
+        self._label = label if isinstance(label, HandlerLabel) else None
+        self._title = "the handler" if self._label is None else self._label.title
         self._failed_ids: set[str] = set()  # The messages that have failed since the last success.
         self._was_postponed = False  # Whether the previous message has raised `RetryLater`.
 
@@ -89,9 +116,8 @@ class Handling:
 
             pause_text = f"; several messages have failed in a row, so the consumer pauses for {self.pause_s:.2g} s"
             name = f"{message.id} (attempt {message.attempt})"
-            log.error(
-                "the handler has failed on message %s%s", name, pause_text if self.pause_s else "", exc_info=error
-            )
+            consequences = self._describe_next(message) + (pause_text if self.pause_s else "")
+            log.error("%s has failed on message %s%s", self._title, name, consequences, exc_info=error)
             self._settle("nack", message, error)
             return True
 
@@ -101,12 +127,21 @@ class Handling:
         # Double the pause, within the range of PAUSES_S. A single `RetryLater` causes no pause. Several in a row
         # suggest a rate limit, so the loop slows down instead of trying every message.
         if is_transient and (was_postponed or delay_ms is None):
-            log.warning("the handler of message %s was stopped, which counts as no failure: %s", message.id, error)
+            log.warning("%s of message %s was stopped, which counts as no failure: %s", self._title, message.id, error)
             self.pause_s = min(max(2 * self.pause_s, PAUSES_S[1]), PAUSES_S[-1])
         return is_transient
 
     def pause(self) -> Steps[None]:
         yield Wait(lambda: self._consumer._stopped or self._consumer.closed, self.pause_s)
+
+    def _describe_next(self, message: BaseMessage) -> str:
+        if self._label is None:
+            return ""
+        if message.lost:
+            return "; its lease had already ended"
+        if message._delivery.settled[message._index]:
+            return "; it was already settled, and stays so"
+        return f"; {self._label.describe_next(message)}"
 
     def _settle(
         self, op: str, message: BaseMessage, error: Exception | None = None, delay_s: float | None = None
@@ -116,6 +151,12 @@ class Handling:
             is_open = not consumer.closed and consumer._connection.dead is None
             if is_open and consumer._unsettled.is_in_hand((message._delivery, message._index)):
                 consumer._settle(op, [message], nack_args(delay_s, error))
+
+
+def ends_loop(error: BaseException, sources: Container[str]) -> bool:
+    """Return whether `run` raises an error of its handler, instead of going on with the next message."""
+    is_failure = isinstance(error, Exception) and may_be_fault_of_message(error, sources)
+    return not is_failure and not _is_transient(error)
 
 
 def _find_delay_ms(error: BaseException) -> int | None:

@@ -1,6 +1,7 @@
 """The process of one handler, which `compute/pool/handler_processes.py` starts. It gets no frames from its pool.
 
-SIGTERM lets the current messages finish. The notice before a kill gives them back without a failure.
+SIGTERM lets the current messages finish. The notice before a kill gives them back without a failure, except
+those whose calls have exceeded their time limit.
 """
 
 import faulthandler
@@ -17,6 +18,7 @@ from ...common.errors import PenstockError, PermissionDenied, Unauthenticated
 from ..loading.task_module import load_handlers
 from ..process.lone_mpi import lone_mpi
 from ..process.startup import prepare_process
+from ..protocol.handler_slots import HandlerSlots
 from ..protocol.handler_status import REFUSED
 from ..protocol.pool_settings import PoolSettings
 from .handler_reporter import HandlerReporter
@@ -46,11 +48,11 @@ class _Signals:
             self.service.interrupt(frame)
 
 
-def main(stream: int, parent: int, source: str, group: str, lease: str) -> NoReturn:
+def main(stream: int, parent: int, source: str, group: str, lease: str, slots_file: int) -> NoReturn:
     """Run the handler that reads the queue or topic `source` as the consumer group `group`, and then exit.
 
     `stream` is the descriptor of the socket for the handler's status, `parent` is the pool's pid, and `lease` is the
-    duration of the consumer's leases.
+    duration of the consumer's leases. `slots_file` is the descriptor of the file for `HandlerSlots`.
     """
     settings = PoolSettings.from_environment()
     signals = _Signals()
@@ -58,6 +60,7 @@ def main(stream: int, parent: int, source: str, group: str, lease: str) -> NoRet
     faulthandler.enable()  # A crash has no job whose error could show the stack, so the stack goes to the pool's log.
     prepare_logging(settings.log_level, True)
     os.set_inheritable(stream, False)
+    os.set_inheritable(slots_file, False)
     reporter = HandlerReporter(socket.socket(fileno=stream))
 
     # Import the handler from the code that the pool read at startup.
@@ -65,7 +68,8 @@ def main(stream: int, parent: int, source: str, group: str, lease: str) -> NoRet
     lone_mpi.works = settings.has_lone_mpi  # Whether MPI can start without a launcher.
     handlers = {(handler.source, handler.group): handler for handler in load_handlers(settings.module)}
     handler = handlers[source, group]
-    signals.service = service = HandlerService(handler, reporter, tuple(settings.daemon_endpoints), lease)
+    slots = HandlerSlots(slots_file, handler.concurrency)
+    signals.service = service = HandlerService(handler, reporter, slots, tuple(settings.daemon_endpoints), lease)
     tracing = tracing_of_pool()
     calling = start_calling(settings, settings.origin(tracing))
 
@@ -90,4 +94,4 @@ def main(stream: int, parent: int, source: str, group: str, lease: str) -> NoRet
 if __name__ == "__main__":
     argv = sys.argv[1:]
     del sys.argv[1:]  # A handler must not take these for the arguments of its program.
-    main(int(argv[0]), int(argv[1]), *argv[2:])
+    main(int(argv[0]), int(argv[1]), argv[2], argv[3], argv[4], int(argv[5]))

@@ -15,10 +15,13 @@ from typing import TYPE_CHECKING, Any, Final
 
 from ...client import Client, connect, connect_async
 from ...client.messages.blame import may_be_fault_of_message
-from ...common.errors import LeaseLost, NotFound, PermissionDenied
+from ...client.messages.handlers import HandlerLabel, Handling
+from ...common.errors import LeaseLost, NotFound, PenstockError, PermissionDenied
 from ...protocol.access import PUSH
+from ..protocol.handler_slots import HandlerSlots
 from ..tasks.handler import Handler, InputRejected
 from ..tasks.hooks import Hooks, around_messages
+from .handler_calls import SlotGuard
 from .handler_reporter import HandlerReporter
 
 if TYPE_CHECKING:
@@ -29,6 +32,7 @@ if TYPE_CHECKING:
 log = logging.getLogger("penstock")
 
 POLL_INTERVAL_S: Final = 0.5  # The interval between checks for a missing queue or topic.
+OPTIONS_INTERVAL_S: Final = 10.0  # The interval between checks for a change of the source's `max_failures`.
 
 
 class _Stopped(BaseException):
@@ -39,14 +43,22 @@ class HandlerService:
     """Runs a handler until `stop` or `interrupt` is called. Call both from signal handlers."""
 
     def __init__(
-        self, handler: Handler[..., Any], reporter: HandlerReporter, endpoints: tuple[str, ...], lease: str
+        self,
+        handler: Handler[..., Any],
+        reporter: HandlerReporter,
+        slots: HandlerSlots,
+        endpoints: tuple[str, ...],
+        lease: str,
     ) -> None:
         self._handler = handler
         self._reporter = reporter
+        self._guards = [SlotGuard(handler, slots.get_slot(index)) for index in range(handler.concurrency)]
+        self._label = HandlerLabel(handler.title)
         self._endpoints = endpoints
         self._lease = lease
         self._is_traced = False
         self._is_stopped = False  # Whether `stop` has been called.
+        self._is_interrupted = False  # Whether `interrupt` has been called.
         self._is_waiting = False  # True while `run` waits for the broker or a queue. `stop` then raises `_Stopped`.
         self._stop_consumer: Callable[[], object] | None = None  # This is set once the consumer exists.
         self._task: asyncio.Task[Any] | None = None  # The asyncio task that runs an async handler.
@@ -73,22 +85,45 @@ class HandlerService:
                     return
                 client = stack.enter_context(connect(self._endpoints, **options))
                 self._wait_until_usable(client)
+                self._label.max_failures = client.describe(self._handler.source).max_failures
                 self._is_waiting = False  # From here on, `stop` must not raise.
             except _Stopped:
                 return
             finally:
                 self._is_waiting = False
-            if not self._handler.is_async:
-                hooks.context.run(self._consume, client)
-                return
 
+            has_ended = threading.Event()
+            stack.callback(has_ended.set)
+            threading.Thread(target=self._follow_options, args=(client, has_ended), daemon=True).start()
+            if self._handler.is_async:
+                self._run_event_loop(hooks, options)  # An async handler opens its own asynchronous connection.
+            else:
+                hooks.context.run(self._consume, client)
+
+    def _follow_options(self, client: Client, has_ended: threading.Event) -> None:
+        """Keep the label up to date, so that logging a failure never waits for the broker."""
+        while not has_ended.wait(OPTIONS_INTERVAL_S):
+            try:
+                self._label.max_failures = client.describe(self._handler.source).max_failures
+            except PenstockError as error:  # The consumer reports a broker or a source that is gone.
+                log.debug("the options of %s cannot be read: %s", self._handler.source, error)
+
+    def _run_event_loop(self, hooks: Hooks, options: dict[str, Any]) -> None:
         import asyncio  # Plain handlers start faster without it.
 
-        try:
-            # An async handler opens its own asynchronous connection.
-            hooks.runner.run(self._consume_async(options), context=hooks.context)
-        except asyncio.CancelledError:
-            raise KeyboardInterrupt from None
+        loop = hooks.runner.get_loop()
+        self._task = task = loop.create_task(self._consume_async(options), context=hooks.context)
+        while not task.done():
+            # If a task that the handler has started raises one of these, asyncio also stops the event loop. The call
+            # that awaits that task gets the exception once the loop goes on.
+            try:
+                loop.run_until_complete(asyncio.wait([task]))
+            except SystemExit, KeyboardInterrupt:
+                if self._is_interrupted:
+                    raise
+        if task.cancelled():
+            raise KeyboardInterrupt
+        task.result()
 
     def stop(self) -> None:
         """Take no more messages, and let the current ones finish."""
@@ -100,7 +135,13 @@ class HandlerService:
             raise _Stopped
 
     def interrupt(self, frame: FrameType | None) -> None:
-        """End the current calls, so that their messages go back without a failure. `frame` is the running frame."""
+        """End the current calls. Only those that are overdue fail their messages. `frame` is the running frame."""
+        self._is_interrupted = True
+        for guard in self._guards:
+            guard.is_interrupted = True
+            guard.has_expired = guard.is_overdue
+        if self._stop_consumer is not None:  # A call may catch the interruption.
+            self._stop_consumer()
         if self._task is None:  # No async handler is running.
             raise KeyboardInterrupt
 
@@ -113,6 +154,11 @@ class HandlerService:
         code = getattr(inspect.unwrap(self._handler.function), "__code__", None)
         blocks_loop = any(caller.f_code is code for caller, _ in traceback.walk_stack(frame))
         if blocks_loop:
+            # If the blocking call is known, the others are late only because of it.
+            blocking_task = asyncio.current_task(self._task.get_loop())
+            if any(guard.runner is blocking_task for guard in self._guards):
+                for guard in self._guards:
+                    guard.has_expired &= guard.runner is blocking_task
             raise asyncio.CancelledError
 
     def _wait_until_usable(self, client: Client) -> None:
@@ -156,18 +202,34 @@ class HandlerService:
         with ExitStack() as stack:
             consumer = stack.enter_context(client.consumer(handler.source, group=handler.group, lease=self._lease))
             producer = stack.enter_context(client.producer(handler.send_to)) if handler.send_to else None
-            handle = self._observe(handler.bind(producer), consumer)
+
+            def run_loop(guard: SlotGuard) -> None:
+                guard.runner = threading.get_ident()
+                consumer.run(self._observe(handler.bind(producer, guard), consumer))
+
             self._begin(consumer.stop)
             if handler.concurrency == 1:  # Objects such as an SQLite connection work only in the importing thread.
-                consumer.run(handle)
+                run_loop(self._guards[0])
                 return
 
-            loops = [_start_thread(partial(consumer.run, handle)) for _ in range(handler.concurrency)]
-            wait(loops, return_when="FIRST_COMPLETED")
-            consumer.stop()  # If one loop has failed, the others finish their messages first.
-            wait(loops)
+            loops = [_start_thread(partial(run_loop, guard)) for guard in self._guards]
+            try:
+                wait(loops, return_when="FIRST_COMPLETED")
+                consumer.stop()  # If one loop has failed, the others finish their messages first.
+                wait(loops)
+            except KeyboardInterrupt:
+                self._fail_expired_calls(consumer)
+                raise
             for loop in loops:
                 loop.result()  # This raises the loop's exception, if there is one.
+
+    def _fail_expired_calls(self, consumer: Consumer) -> None:
+        """Fail the messages of the threads that have exceeded the time limit. These threads end with the process."""
+        for guard in self._guards:
+            if guard.has_expired and (message := guard.message) is not None:
+                self._reporter.failed += 1
+                handling = Handling(consumer, self._label.attach(lambda message: None), is_async=False)
+                handling.on_error(message, guard.abandon())
 
     async def _consume_async(self, options: dict[str, Any]) -> None:
         """Connect with these options, and handle messages in concurrent loops until the consumer is stopped.
@@ -177,25 +239,24 @@ class HandlerService:
         import asyncio
 
         handler = self._handler
-        self._task = asyncio.current_task()
         async with AsyncExitStack() as stack:
             enter = stack.enter_async_context
             client = await enter(connect_async(self._endpoints, **options))
             consumer = await enter(client.consumer(handler.source, group=handler.group, lease=self._lease))
             producer = await enter(client.producer(handler.send_to)) if handler.send_to else None
-            handle = self._observe_async(handler.abind(producer), consumer)
 
             event_loop = asyncio.get_running_loop()
             self._begin(partial(event_loop.call_soon_threadsafe, consumer.stop))
             stack.callback(setattr, self, "_stop_consumer", None)  # The event loop is closed later.
 
-            async def run_loop() -> None:
+            async def run_loop(guard: SlotGuard) -> None:
+                guard.runner = asyncio.current_task()
                 try:
-                    await consumer.run(handle)
+                    await consumer.run(self._observe_async(handler.abind(producer, guard), consumer))
                 finally:
                     consumer.stop()  # If one loop has failed, the others finish their messages first.
 
-            outcomes = await asyncio.gather(*(run_loop() for _ in range(handler.concurrency)), return_exceptions=True)
+            outcomes = await asyncio.gather(*map(run_loop, self._guards), return_exceptions=True)
             for outcome in outcomes:
                 if outcome is not None:
                     raise outcome
@@ -225,7 +286,7 @@ class HandlerService:
                 reporter.done += 1
             return value
 
-        return call
+        return self._label.attach(call)
 
     def _observe_async(
         self, handle: Callable[[AsyncMessage], Awaitable[object]], consumer: AsyncConsumer
@@ -254,7 +315,7 @@ class HandlerService:
                 reporter.done += 1
             return value
 
-        return call
+        return self._label.attach(call)
 
     def _count_error(self, error: Exception, consumer: Consumer | AsyncConsumer) -> None:
         if may_be_fault_of_message(error, consumer._sources):

@@ -2,6 +2,7 @@
 
 import asyncio
 import sys
+import time
 from collections.abc import AsyncIterator, Callable, Iterator
 from dataclasses import dataclass
 from datetime import timedelta
@@ -251,11 +252,55 @@ def test_a_failed_message_holds_back_only_its_own_key(broker: Broker, client: Cl
     assert events == ["b1", "a1", "a2"]
 
 
-def test_an_exit_reaches_the_test_and_costs_no_failure(broker: Broker, client: Client, adapt: Adapt) -> None:
+@pytest.mark.parametrize("error", [SystemExit(2), asyncio.CancelledError(), Timeout("another broker is away")])
+def test_whatever_leaves_a_handler_fails_its_event(
+    broker: Broker, client: Client, adapt: Adapt, error: BaseException, caplog: pytest.LogCaptureFixture
+) -> None:
+    def check(event: int) -> None:
+        if event == 1:
+            raise error
+
+    client.create_topic("events", max_failures=2)
+    for event in 1, 2:
+        client.producer("events").send_json(event).result()
+    assert broker.run_handlers(handler("events", group="audit")(adapt(check))) == Ran(done=1, failed=2)
+    assert "(group audit) has failed on message events/0 (attempt 1); it will be retried" in caplog.text
+    assert "(group audit) has failed on message events/0 (attempt 2); it becomes a dead letter" in caplog.text
+
+
+def test_ctrl_c_reaches_the_test_and_costs_no_failure(broker: Broker, client: Client, adapt: Adapt) -> None:
+    def interrupt(event: int) -> None:
+        raise KeyboardInterrupt
+
     fill(client, "events", [1], max_failures=1)
-    with pytest.raises(SystemExit):
-        broker.run_handlers(handler("events")(adapt(lambda event: sys.exit(event))))
+    with pytest.raises(KeyboardInterrupt):
+        broker.run_handlers(handler("events")(adapt(interrupt)))
     assert drain(client, "events") == [1]
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_a_call_that_exceeds_its_time_limit_fails(broker: Broker, client: Client, is_async: bool) -> None:
+    def sleep(seconds: int) -> None:
+        time.sleep(seconds)
+
+    async def sleep_async(seconds: int) -> None:
+        await asyncio.sleep(seconds)
+
+    fill(client, "events", [600, 0], max_failures=1)
+    limited = handler("events", time_limit=0.3)(sleep_async if is_async else sleep)
+    assert broker.run_handlers(limited) == Ran(done=1, failed=1)
+    assert "time limit of 0.3 s" in str(client.peek("events.dead")[0].all_headers)
+
+
+@pytest.mark.parametrize("group", ["", "audit"])
+def test_a_new_source_spreads_five_attempts_over_a_minute(broker: Broker, client: Client, group: str) -> None:
+    invert = handler("numbers", group=group)(lambda number: 1 / number)
+    broker.run_handlers(invert)
+    client.producer("numbers").send_json(0)
+    started_ms = client.status()["now_ms"]
+    assert broker.run_handlers(invert) == Ran(failed=1)
+    assert broker.run_handlers(invert, until_empty=True) == Ran(failed=4)
+    assert client.status()["now_ms"] - started_ms == pytest.approx(60_000, abs=1000)
 
 
 def test_async_handlers_run_in_the_loop_of_an_async_test(broker: Broker, client: Client) -> None:

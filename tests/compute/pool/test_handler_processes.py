@@ -1,7 +1,9 @@
-"""A restart that waits for one handler lets the others go on."""
+"""A restart that waits for one handler lets the others go on, and a call that seems to hang is named."""
 
 import os
+from contextlib import closing
 from selectors import DefaultSelector
+from types import SimpleNamespace
 
 import pytest
 from kit.waiting import wait_until
@@ -9,6 +11,9 @@ from kit.waiting import wait_until
 import penstock
 from penstock.compute.pool import handler_processes
 from penstock.compute.pool.handler_processes import HandlerProcesses
+from penstock.compute.protocol import handler_slots
+from penstock.compute.rank import handler_calls
+from penstock.compute.rank.handler_calls import SlotGuard
 
 pytestmark = pytest.mark.slow
 
@@ -58,3 +63,22 @@ def test_other_handlers_go_on_while_a_restart_waits_for_a_slow_one(tmp_path, mon
     finally:
         processes.close()
         selector.close()
+
+
+@pytest.mark.parametrize(
+    ("running_s", "usual_s", "limit", "is_named"),
+    [(70, 1, None, True), (50, 1, None, False), (70, 30, None, False), (400, 30, None, True), (70, 1, "1h", False)],
+)
+def test_a_call_is_named_if_it_takes_far_longer_than_usual(monkeypatch, running_s, usual_s, limit, is_named):
+    handler = penstock.handler("parcels", time_limit=limit)(lambda event: None)
+    with (
+        DefaultSelector() as selector,
+        closing(HandlerProcesses((handler,), selector, dict, (1, 2), 1000)) as processes,
+    ):
+        guard = SlotGuard(handler, processes._members[0].slots.get_slot(0))
+        monkeypatch.setattr(handler_calls, "monotonic", iter([1, 1 + usual_s, 1000]).__next__)
+        guard.begin(SimpleNamespace(offset=6))
+        guard.end(None)
+        guard.begin(SimpleNamespace(offset=7))
+        monkeypatch.setattr(handler_slots, "time", SimpleNamespace(monotonic=lambda: 1000 + running_s))
+        assert ("its call for parcels/7 has run for" in processes.describe()[0]["problem"]) == is_named

@@ -258,6 +258,41 @@ def test_a_lease_that_was_lost_earlier_does_not_make_a_stop_fail(shop, code):
     assert "ERROR" not in log.read_text()
 
 
+SLEEP = "def work(event):\n    time.sleep(600 if event['name'] == 'bad' else 0)"
+BAD_CALLS = {
+    "plain": (1, SLEEP),
+    "threads": (3, SLEEP),
+    "blocking": (1, f"async {SLEEP}"),
+    "coroutine": (3, "async " + SLEEP.replace("time.sleep", "await asyncio.sleep")),
+    "deaf": (1, SLEEP.replace("time.sleep", "signal.pthread_sigmask(0, signal.valid_signals()); time.sleep")),
+    "exit": (1, "def work(event):\n    event['name'] == 'bad' and sys.exit(2)"),
+    "child": (1, "async def work(event):\n    event['name'] == 'bad' and await asyncio.create_task(leave())"),
+}
+
+
+@pytest.mark.long_except("plain")
+@pytest.mark.parametrize("kind", BAD_CALLS)
+def test_a_call_that_hangs_or_exits_fails_only_its_event(shop, kind):
+    concurrency, function = BAD_CALLS[kind]
+    code = "import asyncio, signal\nasync def leave(): sys.exit(2)\n"
+    code += f"@penstock.handler('orders', time_limit=0.5, concurrency={{concurrency}})\n{function}"
+    shop.client.create_queue("orders", max_failures=1)
+    log = start(shop, "--lease=2s" if kind == "deaf" else "--lease=10m", code=code, concurrency=concurrency)
+    send(shop.client, "bad")
+    if kind == "deaf":  # A kill also costs the events that the process has fetched ahead a failure.
+        wait_for_log(log, "work has lost its process during message orders/0")
+    send(shop.client, "good")
+
+    def is_settled():
+        group = shop.client.describe_group("orders", "")
+        return (group.done, group.dead) == (1, 1)
+
+    wait_until(is_settled, "only the bad event is dead")
+    assert shop.client.peek("orders.dead")[0].json() == {"name": "bad"}
+    if kind != "deaf":
+        assert "work has failed on message orders/0 (attempt 1); it becomes a dead letter" in log.read_text()
+
+
 DJANGO_HANDLERS = """
 import penstock
 

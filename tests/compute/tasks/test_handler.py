@@ -13,6 +13,7 @@ import penstock
 from penstock.client.values.json_events import encode_event
 from penstock.compute.loading.task_module import load_handlers
 from penstock.compute.pool.config import PoolConfig, plan_of_tasks
+from penstock.compute.tasks.handler_guard import CallGuard
 from penstock.compute.tasks.handler_sources import check_handlers, create_sources
 from penstock.testing import Broker
 
@@ -55,8 +56,8 @@ def call(function, message, sent):
     producer = AsyncRecorder() if handler.is_async else Recorder()
     producer.sent = sent
     if handler.is_async:
-        return asyncio.run(handler.abind(producer)(message))
-    return handler.bind(producer)(message)
+        return asyncio.run(handler.abind(producer, CallGuard(handler))(message))
+    return handler.bind(producer, CallGuard(handler))(message)
 
 
 def returns_list(order: Order):
@@ -129,6 +130,7 @@ def promises_a_number(order) -> int:
     ("decorate", "error"),
     [
         (lambda: penstock.handler(returns_zero), "source is"),
+        (lambda: penstock.handler("orders", time_limit=0), "time_limit of 0"),
         (lambda: penstock.handler([]), "source is"),
         (lambda: penstock.handler(["orders", 7]), "source is 7"),
         (lambda: penstock.handler("a")(functools.wraps(penstock.handler("b")(returns_zero))(lambda _: 0)), "skip the"),
