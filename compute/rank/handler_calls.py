@@ -22,7 +22,8 @@ class SlotGuard(CallGuard):
 
     def begin(self, message: BaseMessage) -> None:
         self.message = message
-        self._slot[OFFSET] = message.offset
+        ranges = message._delivery.ranges  # Most deliveries have one range, which needs no search for the offset.
+        self._slot[OFFSET] = ranges[0][0] + message._index if len(ranges) == 1 else message.offset
         self._slot[STARTED] = monotonic()
 
     def end(self, error: BaseException | None) -> None:

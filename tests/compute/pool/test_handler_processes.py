@@ -71,14 +71,15 @@ def test_other_handlers_go_on_while_a_restart_waits_for_a_slow_one(tmp_path, mon
 )
 def test_a_call_is_named_if_it_takes_far_longer_than_usual(monkeypatch, running_s, usual_s, limit, is_named):
     handler = penstock.handler("parcels", time_limit=limit)(lambda event: None)
+    delivery = SimpleNamespace(ranges=[(6, 2, 1, 0, 0)])
     with (
         DefaultSelector() as selector,
         closing(HandlerProcesses((handler,), selector, dict, (1, 2), 1000)) as processes,
     ):
         guard = SlotGuard(handler, processes._members[0].slots.get_slot(0))
         monkeypatch.setattr(handler_calls, "monotonic", iter([1, 1 + usual_s, 1000]).__next__)
-        guard.begin(SimpleNamespace(offset=6))
+        guard.begin(SimpleNamespace(_delivery=delivery, _index=0))
         guard.end(None)
-        guard.begin(SimpleNamespace(offset=7))
+        guard.begin(SimpleNamespace(_delivery=delivery, _index=1))
         monkeypatch.setattr(handler_slots, "time", SimpleNamespace(monotonic=lambda: 1000 + running_s))
         assert ("its call for parcels/7 has run for" in processes.describe()[0]["problem"]) == is_named
