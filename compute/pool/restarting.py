@@ -11,6 +11,7 @@ This module must not import anything late, because the files on the disk may bel
 import json
 import logging
 import os
+import signal
 import subprocess
 import sys
 import tempfile
@@ -28,6 +29,8 @@ from ...common.working_directory import HANDOVER_VARIABLE, WorkingDirectory
 from ...sources.modules import Source
 from ..loading.pool_code import VARIABLE as CODE_VARIABLE
 from ..loading.task_module import skipped
+from ..process.startup import FATAL_WARNINGS
+from .clean_up import run_exit_handlers
 from .installation import INSTALL_S
 from .lazy_modules import find_syntax_error
 from .registry import TEMPORARY_VARIABLE
@@ -198,11 +201,16 @@ class Restarter:
         with tempfile.TemporaryFile() as file:
             file.write(code)
             file.seek(0)
-            os.set_inheritable(file.fileno(), True)
-            variables = {CODE_VARIABLE: str(file.fileno()), HANDOVER_VARIABLE: json.dumps(handover)}
-            os.chdir(target.real)
-            logging.shutdown()
-            os.execve(command[0], command, self._make_environment(target) | variables)
+            descriptor = os.dup(file.fileno())
+        os.set_inheritable(descriptor, True)
+        variables = {CODE_VARIABLE: str(descriptor), HANDOVER_VARIABLE: json.dumps(handover)}
+
+        run_exit_handlers()
+        os.chdir(target.real)
+        # The new program loses the handlers of signals, but goes on ignoring those that are ignored.
+        for number in FATAL_WARNINGS:
+            signal.signal(number, signal.SIG_IGN)
+        os.execve(command[0], command, self._make_environment(target) | variables)
 
     def _make_environment(self, target: WorkingDirectory) -> dict[str, str]:
         return self._environment | self._directory.move_variables(self._environment, target)
@@ -265,15 +273,20 @@ class Restarter:
     def _run_process(self, command: list[str], directory: str, environment: Mapping[str, str]) -> str:
         """Run the process of a trial. Return the end of what it has printed if it fails, and otherwise ""."""
         with tempfile.TemporaryFile() as stderr:
-            self._trial = trial = subprocess.Popen(
-                command,
-                cwd=directory,
-                env=environment,
-                stdin=subprocess.DEVNULL,
-                stdout=subprocess.DEVNULL,
-                stderr=stderr,
-                start_new_session=True,
-            )
+            # Slurm signals all processes of a step. The trial inherits this mask until it has its own handlers.
+            mask = signal.pthread_sigmask(signal.SIG_BLOCK, FATAL_WARNINGS)
+            try:
+                self._trial = trial = subprocess.Popen(
+                    command,
+                    cwd=directory,
+                    env=environment,
+                    stdin=subprocess.DEVNULL,
+                    stdout=subprocess.DEVNULL,
+                    stderr=stderr,
+                    start_new_session=True,
+                )
+            finally:
+                signal.pthread_sigmask(signal.SIG_SETMASK, mask)
             try:
                 if trial.wait(IMPORT_S) == 0:
                     return ""

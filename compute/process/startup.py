@@ -22,6 +22,8 @@ _M_MMAP_THRESHOLD = -3
 NOTICES = frozenset({signal.SIGTERM, signal.SIGINT, signal.SIGUSR1, signal.SIGUSR2})
 # Users may choose these signals as such a warning too. Workers survive them, but their subprocesses may stop early.
 WARNINGS = (signal.SIGINT, signal.SIGUSR1, signal.SIGUSR2, signal.SIGURG)
+# The warnings that would kill a process without a handler, although nobody wants it to stop.
+FATAL_WARNINGS = (signal.SIGUSR1, signal.SIGUSR2)
 Handler = Callable[[int, FrameType | None], None]
 
 
@@ -83,6 +85,13 @@ def _ignore_notices(on_signal: Handler) -> None:
 
 def ignore(_number: int, _frame: FrameType | None) -> None:
     """Ignore a signal that is meant for the supervisor."""
+
+
+def survive_warnings() -> None:
+    """Survive the signals that Slurm can send before a time limit. Subprocesses still react to them."""
+    for number in FATAL_WARNINGS:
+        signal.signal(number, ignore)
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, FATAL_WARNINGS)  # A pool blocks them while it starts a trial.
 
 
 def without_threads_of_pbs(env: Mapping[str, str], ranks: int) -> dict[str, str]:
