@@ -3,7 +3,10 @@
 A separate process first imports the new code, which is called a *trial*. If that succeeds, the pool lets its running
 jobs finish, and re-executes itself with exactly the code that was tried. So a further edit in the meantime cannot break
 the restart. The pool's working directory may be a symbolic link, whose *target* changes when a new release is deployed.
-See docs/internals/decisions/0072-deploys.md.
+
+For `pool restart`, the trial also runs the `around_worker` hooks. They may fail only because the old processes hold a
+port or a GPU. So failed hooks get a *second trial* after those processes have exited. If they fail again, the pool starts
+the old code's processes again. See docs/internals/decisions/0072-deploys.md.
 
 This module must not import anything late, because the files on the disk may belong to another release by then.
 """
@@ -30,6 +33,7 @@ from ...sources.modules import Source
 from ..loading.pool_code import VARIABLE as CODE_VARIABLE
 from ..loading.task_module import skipped
 from ..process.startup import FATAL_WARNINGS
+from ..protocol.job_errors import describe_status
 from .clean_up import run_exit_handlers
 from .installation import INSTALL_S
 from .lazy_modules import find_syntax_error
@@ -47,6 +51,7 @@ _CHECK: Final = f"from {__package__}.reloading import check; check()"
 BROKER_WAIT_S: Final = 86_400.0  # A restarted pool waits this long for its broker, which may be upgraded meanwhile.
 IMPORT_S: Final = 600.0  # A trial import fails if it takes longer.
 INSTALL_POLL_S: Final = 2.0
+STOP_POLL_S: Final = 0.1
 ERROR_MAX: Final = 1_000  # The most characters of an error that a report may have.
 
 
@@ -66,13 +71,14 @@ class _TriedCode(NamedTuple):
 
     code: bytes
     directory: WorkingDirectory
+    hook_error: str  # Why the hooks have failed, or "".
 
 
 class Restarter:
     """Tries a pool's new code, and replaces the pool's process. Create it before the tasks are imported.
 
     `config` is the configuration with what an earlier process of this pool has handed over. `queues` are the
-    queues of the running code.
+    queues of the running code, and `routes` has the source, group and output of each of its handlers.
     """
 
     def __init__(self, config: PoolConfig) -> None:
@@ -80,7 +86,8 @@ class Restarter:
         handover = json.loads(os.environ.pop(HANDOVER_VARIABLE, "{}"))
         self.config = replace(config, **handover.get("config", {}))
         self.queues: Sequence[str] = ()
-        self._ready_file: str = handover.get("ready_file", "")  # See `announce_directory`.
+        self.routes: Sequence[tuple[str, str, str | None]] = ()
+        self._ready_file: str = handover.get("ready_file", "")  # See `announce_readiness`.
         self._is_announced = False
 
         if "directory" in handover:
@@ -94,6 +101,8 @@ class Restarter:
         self._searches_here_first = sys.path[:1] == [os.getcwd()]
         self._supervisor: Supervisor | None = None  # None while no requests are accepted.
         self._tried: _TriedCode | None = None  # The code of the latest successful trial.
+        self._open_request = 0  # The number of a request whose answer depends on a second trial.
+        self._refusal: Answer | None = None  # The answer to give once the old code runs again.
         self._trial_lock = threading.Lock()  # `--reload` and `pool restart` take turns.
         self._trial: subprocess.Popen[bytes] | None = None  # The process of the latest trial.
         self._thread: threading.Thread | None = None  # The thread that serves the latest request.
@@ -108,8 +117,15 @@ class Restarter:
         if self._directory.follow() != self._first_target:
             log.warning("a link moved during the start, but jobs still run the old code: run `penstock pool restart`")
 
-    def announce_directory(self) -> None:
-        """Tell `up` that the pool works in this release, so that `up` can return to it."""
+    def announce_readiness(self) -> None:
+        """Tell `up` that the pool works in this release, so that `up` can return to it.
+
+        After a failed second trial, also answer the request, now that the old code really runs again.
+        """
+        if self._refusal is not None:
+            self.answer = self._refusal
+            self._refusal = None
+            self._open_request = 0
         if self._ready_file and not self._is_announced:
             self._is_announced = True
             with suppress(OSError), open(self._ready_file, "r+", encoding="utf-8") as file:
@@ -131,7 +147,7 @@ class Restarter:
         in progress, whose code may be older. The client repeats it.
         """
         supervisor = self._supervisor
-        is_trying = self._thread is not None and self._thread.is_alive()
+        is_trying = bool(self._open_request) or (self._thread is not None and self._thread.is_alive())
         if supervisor is None or supervisor.is_leaving or is_trying or number == self.answer.number:
             return
         serve = partial(self._serve_request, number, supervisor, on_answer)
@@ -143,6 +159,13 @@ class Restarter:
         error = self.try_code([])
         if error is None:  # The pool is stopping.
             return
+        if not error and self._tried is not None and self._tried.hook_error:
+            cause = self._tried.hook_error.splitlines()[-1]
+            log.info("the new hooks fail beside the old code, and are tried again once it has stopped: %s", cause)
+            self._open_request = number
+            supervisor.restart()
+            return
+
         self.answer = self._make_answer(number, error)
         if error:
             log.error("the new code does not work, so the old code goes on running: %s", error)
@@ -150,6 +173,23 @@ class Restarter:
             log.info("`penstock pool restart` was run: restarting once the running jobs have finished")
             supervisor.restart()
         on_answer()
+
+    @property
+    def needs_second_trial(self) -> bool:
+        return bool(self._open_request) and self._refusal is None
+
+    def run_second_trial(self, supervisor: Supervisor) -> bool:
+        """Try the code again now that the processes of `supervisor` have exited. Return whether it works."""
+        error = self._run_trial([], supervisor, is_deploy=True)
+        if not error and self._tried is not None:
+            error = self._tried.hook_error
+        answer = self._make_answer(self._open_request, error)
+        if not error:
+            self.answer = answer
+        elif not supervisor.is_stopped:
+            log.error("the new code does not work, so the old code starts again: %s", error)
+            self._refusal = answer
+        return not error
 
     def _make_answer(self, number: int, error: str) -> Answer:
         has_link = self._directory.name != self._directory.real
@@ -160,14 +200,14 @@ class Restarter:
         """Import the code on the disk in a separate process, and keep it for `execute`.
 
         Return "" on success, the error message on failure, or None if the pool is stopping. The `edited` files are
-        compiled even if no task imports them at once.
+        compiled even if no task imports them at once. Only `--reload` names such files, and it tries only the import.
         """
         with self._trial_lock:
             supervisor = self._supervisor
             if supervisor is None:
                 return None
-            error = self._run_trial(edited, supervisor)
-            return None if self._supervisor is None else error
+            error = self._run_trial(edited, supervisor, is_deploy=not edited)
+            return None if self._supervisor is None or supervisor.is_stopped else error
 
     def await_installation(self, supervisor: Supervisor) -> str:
         """Wait until the newly installed Penstock imports the pool's code. Return the last error, or ""."""
@@ -184,11 +224,12 @@ class Restarter:
         `ranks` and the Unix time `ends` override the command line. Raises OSError if the new release has gone.
         """
         assert self._tried is not None
-        code, target = self._tried
+        code = self._tried.code
+        target = self._tried.directory
         settings: dict[str, Any] = {"ranks": ranks, "timeout_s": BROKER_WAIT_S}
         if ends is not None:
             settings["ends"] = ends
-        request = 0 if self.answer.error else self.answer.number
+        request = self._open_request or (0 if self.answer.error else self.answer.number)
         handover = {"config": settings, "request": request, "directory": target, "ready_file": self._ready_file}
 
         # Repeat the command line, with the paths of the interpreter and the script moved into the new release.
@@ -245,32 +286,41 @@ class Restarter:
             description["command"] = [script, *sys.argv[1:]]
         return description
 
-    def _run_trial(self, edited: Sequence[str], supervisor: Supervisor) -> str:
-        """Import the code in a separate process, and store it if that works. Return the error, or ""."""
+    def _run_trial(self, edited: Sequence[str], supervisor: Supervisor, is_deploy: bool = False) -> str:
+        """Import the code in a separate process, and store it if that works. Return the error, or "".
+
+        With `is_deploy`, also check the handlers and run the hooks. An error of the hooks is stored with the code.
+        """
         # If the working directory is a link that now leads to another release, move all paths into that release.
         target = self._directory.follow()
         python = self._directory.move_program(sys.executable, target)
         search_path = [self._directory.move(path, target) for path in sys.path]
         fields = self.config.to_fields() | {"ranks": supervisor.ranks}
-        description = json.dumps(self._describe_successor(supervisor, target)).encode()
+        successor = self._describe_successor(supervisor, target)
+        if is_deploy:
+            successor |= {"routes": self.routes, "tries_hooks": True}
+        description = json.dumps(successor).encode()
         try:
             with tempfile.NamedTemporaryFile(buffering=0, dir=os.environ.get(TEMPORARY_VARIABLE)) as code_file:
                 code_file.write(description)  # The trial replaces this with the code.
                 arguments = [os.getpid(), code_file.name, search_path, edited, [*skipped], fields]
                 command = [python, "-P", "-c", _CHECK, json.dumps(arguments, default=str)]
-                error = self._run_process(command, target.real, self._make_environment(target) | self.config.env)
+                environment = self._make_environment(target) | self.config.env
+                error = self._run_process(command, target.real, environment, supervisor)
                 code_file.seek(0)
                 code = code_file.read()
         except OSError as failure:  # For example, the directory is missing.
             return str(failure)
-        if error:
+        if code in (description, b""):  # The process has not written the code.
+            return error or "the import has ended the process"
+        if error and not is_deploy:
             return error
-        if code in (description, b""):  # The process has exited with status 0, but has not written the code.
-            return "the import has ended the process"
-        self._tried = _TriedCode(code, target)
+        self._tried = _TriedCode(code, target, hook_error=error)
         return ""
 
-    def _run_process(self, command: list[str], directory: str, environment: Mapping[str, str]) -> str:
+    def _run_process(
+        self, command: list[str], directory: str, environment: Mapping[str, str], supervisor: Supervisor
+    ) -> str:
         """Run the process of a trial. Return the end of what it has printed if it fails, and otherwise ""."""
         with tempfile.TemporaryFile() as stderr:
             # Slurm signals all processes of a step. The trial inherits this mask until it has its own handlers.
@@ -287,15 +337,23 @@ class Restarter:
                 )
             finally:
                 signal.pthread_sigmask(signal.SIG_SETMASK, mask)
-            try:
-                if trial.wait(IMPORT_S) == 0:
-                    return ""
-            except subprocess.TimeoutExpired:
+
+            deadline_s = time.monotonic() + IMPORT_S
+            while trial.returncode is None and time.monotonic() < deadline_s and not supervisor.is_stopped:
+                with suppress(subprocess.TimeoutExpired):
+                    trial.wait(STOP_POLL_S)
+            if trial.returncode is None:
                 trial.kill()
                 trial.wait()
-                return f"the import has not finished within {IMPORT_S:g} s"
+                return f"the import and the hooks have not finished within {IMPORT_S:g} s"
+            if trial.returncode == 0:
+                return ""
+
             stderr.seek(0)
-            return stderr.read()[-4_000:].decode(errors="replace").strip() or f"exit code {trial.returncode}"
+            printed = stderr.read()[-4_000:].decode(errors="replace").strip()
+            if printed and trial.returncode > 0:
+                return printed
+            return f"{printed}\nthe process {describe_status(trial.returncode)}".strip()
 
 
 def _find_operator_environment() -> dict[str, str]:

@@ -202,13 +202,15 @@ def test_a_pool_inside_a_program_is_left_alone_and_reported(shop):
 FAILING_HOOK = """
 @penstock.around_worker
 def connect():
-    raise OSError("no database")
+    if (HOME / "connected").exists():  # The hook works only in the trial.
+        raise OSError("no database")
+    (HOME / "connected").touch()
     yield
 """
 
 
 @pytest.mark.long
-def test_the_command_stops_at_a_pool_that_fails_after_its_import(shop, monkeypatch):
+def test_the_command_stops_at_a_pool_that_fails_after_its_trial(shop, monkeypatch):
     monkeypatch.setattr(pool_restart, "ABSENT_S", 1)
     log = shop.start()
     shop.start()

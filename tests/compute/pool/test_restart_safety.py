@@ -1,6 +1,7 @@
 """`penstock pool restart` leaves a working service, whatever the new code does."""
 
 import signal
+import socket
 
 import pytest
 from kit.releases import shop  # noqa: F401
@@ -34,3 +35,79 @@ def test_a_restart_cleans_up_after_the_import_and_survives_the_warnings_of_slurm
     assert (command.wait(60), shop.submit().result(60)) == (0, 2)
     new_directories = {*shop.directory.glob("unpacked-*")}
     assert (len(new_directories), new_directories & directories) == (len(directories), set())
+
+
+# Only one process at a time can have the port, or the lock that stands for the memory of a GPU.
+PORT = """
+import socket
+
+@penstock.around_worker
+def serve_metrics():
+    with socket.create_server(("127.0.0.1", %d)):
+        yield
+"""
+MODEL = """
+import fcntl, signal
+
+@penstock.around_worker
+def load():
+    with (HOME / "memory").open("w") as memory:
+        try:
+            fcntl.flock(memory, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except OSError:
+            os.kill(os.getpid(), signal.SIGKILL)
+        (HOME / %r).read_text()
+        yield
+"""
+HANDLER = """
+@penstock.handler(%r, send_to=%r)
+def %s(event):
+    return event
+"""
+
+
+def test_a_model_that_fits_only_once_is_deployed_and_the_old_one_returns_if_the_new_one_is_missing(shop):
+    shop.write("weights-1", "")
+    shop.release(1, more=MODEL % "weights-1")
+    shop.start("--ranks=1")
+
+    shop.release(2, more=MODEL % "weights-2")
+    error = shop.penstock("pool", "restart", code=1).stderr
+    assert "keeps running the old" in error
+    assert f"No such file or directory: '{shop.directory}/weights-2'" in error
+    assert shop.submit().result(60) == 1
+
+    shop.write("weights-2", "")
+    shop.penstock("pool", "restart")
+    assert shop.submit().result(60) == 2
+
+
+@pytest.mark.long
+def test_a_hook_that_binds_a_port_is_deployed(shop):
+    with socket.create_server(("127.0.0.1", 0)) as probe:
+        hook = PORT % probe.getsockname()[1]
+    shop.release(1, more=hook)
+    log = shop.start("--ranks=1")
+    shop.release(2, more=hook)
+    shop.penstock("pool", "restart")
+    assert shop.submit().result(60) == 2
+    assert "Address already in use" in log.read_text()
+
+
+@pytest.mark.long
+def test_a_new_output_must_exist_unless_the_new_code_reads_it(shop):
+    waiting = HANDLER % ("parcels", "missing", "track")
+    shop.client.create_queue("invoices")
+    shop.release(1, more=waiting + HANDLER % ("orders", "invoices", "bill"))
+    shop.start("--ranks=1")
+
+    changed = waiting + HANDLER % ("orders", "drafts", "bill")
+    shop.release(2, more=changed)
+    error = shop.penstock("pool", "restart", code=1).stderr
+    assert "the handler bill sends to drafts, which does not exist" in error
+    assert shop.submit().result(60) == 1
+
+    shop.release(2, more=changed + HANDLER % ("drafts", "invoices", "approve"))
+    shop.penstock("pool", "restart")
+    shop.penstock("push", "orders", "7")
+    assert shop.penstock("pull", "invoices", "--wait=60s").stdout == "7\n"
