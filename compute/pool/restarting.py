@@ -52,6 +52,7 @@ BROKER_WAIT_S: Final = 86_400.0  # A restarted pool waits this long for its brok
 IMPORT_S: Final = 600.0  # A trial import fails if it takes longer.
 INSTALL_POLL_S: Final = 2.0
 STOP_POLL_S: Final = 0.1
+OWN_REQUEST: Final = 1  # The number of the request that a pool makes itself. Commands draw random numbers.
 ERROR_MAX: Final = 1_000  # The most characters of an error that a report may have.
 
 
@@ -108,14 +109,15 @@ class Restarter:
         self._thread: threading.Thread | None = None  # The thread that serves the latest request.
 
     def start(self, supervisor: Supervisor) -> None:
-        """Accept requests from now on, and let them restart this supervisor.
-
-        `pool restart` cannot see a pool that is still importing. So warn if its link has moved meanwhile.
-        The supervisor warns of edited files.
-        """
+        """Accept requests from now on, and let them restart this supervisor."""
         self._supervisor = supervisor
-        if self._directory.follow() != self._first_target:
-            log.warning("a link moved during the start, but jobs still run the old code: run `penstock pool restart`")
+
+    def catch_up(self, supervisor: Supervisor, on_answer: Callable[[], None]) -> None:
+        """Restart the pool if its code has changed during its start, when `pool restart` could not see it."""
+        has_link_moved = self._directory.follow() != self._first_target
+        if has_link_moved or any(source.read_again() != source for source in supervisor.source_files.in_use):
+            log.info("the code has changed while the pool was starting, so it tries the new code")
+            self.request(OWN_REQUEST, on_answer)
 
     def announce_readiness(self) -> None:
         """Tell `up` that the pool works in this release, so that `up` can return to it.
@@ -170,7 +172,7 @@ class Restarter:
         if error:
             log.error("the new code does not work, so the old code goes on running: %s", error)
         else:
-            log.info("`penstock pool restart` was run: restarting once the running jobs have finished")
+            log.info("the new code works: restarting once the running jobs have finished")
             supervisor.restart()
         on_answer()
 

@@ -99,7 +99,7 @@ def test_a_pool_keeps_running_if_it_may_not_serve_a_new_queue(shop):
     assert shop.pools[-1].poll() is None
 
 
-def test_a_pool_that_was_importing_during_a_deploy_warns_and_keeps_its_code(shop):
+def test_a_pool_that_was_importing_during_a_deploy_gets_the_new_code_too(shop):
     shop.release(1, "release-1", 'run("import", "import")')
     shop.release(2, "release-2")
     shop.point_link("release-1")
@@ -107,8 +107,9 @@ def test_a_pool_that_was_importing_during_a_deploy_warns_and_keeps_its_code(shop
     wait_until(shop.starts, "the import starts")
     shop.point_link("release-2")
     shop.open("import")
-    wait_for_log(log, "jobs still run the old code")
-    assert shop.submit().result(60) == 1
+    wait_for_log(log, "the new code works")
+    wait_until(lambda: "ready for" in log.read_text().partition("the new code works")[2], "the restart")
+    assert shop.submit().result(60) == 2
 
 
 @pytest.mark.long
