@@ -52,7 +52,9 @@ def test_pools_restart_one_at_a_time_and_finish_their_jobs_unless_the_new_code_i
 
     listed = {(pool["phase"], pool["code"], pool["release"]) for pool in shop.list_pools()}
     assert listed == {("ready", rows[0][4], penstock.__version__)}
-    printed = (shop.directory / "restart-0.log").read_text().splitlines()
+    # The steps that every restart has are named only on a slow machine.
+    lines = (shop.directory / "restart-0.log").read_text().splitlines()
+    printed = [line for line in lines if not re.search("is trying|its processes|is importing", line)]
     documented = re.findall(r"^the pool prices on .*", PAGE.read_text(), re.MULTILINE)
     assert {*map(without_details, printed)} == {*map(without_details, documented)}
 

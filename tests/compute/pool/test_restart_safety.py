@@ -111,3 +111,42 @@ def test_a_new_output_must_exist_unless_the_new_code_reads_it(shop):
     shop.penstock("pool", "restart")
     shop.penstock("push", "orders", "7")
     assert shop.penstock("pull", "invoices", "--wait=60s").stdout == "7\n"
+
+
+@pytest.mark.long
+def test_the_command_fails_and_names_the_hosts_if_the_new_code_has_not_reached_a_pool(shop):
+    for directory in "first", "second":
+        shop.release(1, directory)
+        shop.start(cwd=directory)
+
+    shop.release(2, "first")
+    error = shop.penstock("pool", "restart", code=1).stderr
+    first, second = (f"{pool.code} on {pool.host}" for pool in shop.client.pools())
+    assert f"the pools of prices run different code ({first}; {second})" in error
+
+
+HANGING = """
+@penstock.handler("parcels")
+def track(parcel):
+    run("track", "track")
+"""
+
+
+@pytest.mark.long
+def test_the_command_names_the_handler_that_it_waits_for(shop):
+    shop.release(1, more=HANGING)
+    shop.start()
+    shop.penstock("push", "parcels", "{}")
+    wait_until(shop.starts, "the handler is called")
+    command = shop.begin_restart("is waiting for the handler track to finish")
+    shop.open("track")
+    assert command.wait(60) == 0
+
+
+@pytest.mark.long
+def test_the_command_names_a_pool_whose_connection_was_lost(shop):
+    shop.start("--name=gone")
+    shop.start()
+    shop.pools[0].kill()
+    wait_until(lambda: len(shop.client.pools()) == 1, "the broker misses the killed pool")
+    assert f"(pid {shop.pools[0].pid}) was not reached" in shop.penstock("pool", "restart").stderr
