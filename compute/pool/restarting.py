@@ -5,8 +5,8 @@ jobs finish, and re-executes itself with exactly the code that was tried. So a f
 the restart. The pool's working directory may be a symbolic link, whose *target* changes when a new release is deployed.
 
 For `pool restart`, the trial also runs the `around_worker` hooks. They may fail only because the old processes hold a
-port or a GPU. So failed hooks get a *second trial* after those processes have exited. If they fail again, the pool starts
-the old code's processes again. See docs/internals/decisions/0072-deploys.md.
+port or a GPU. So failed hooks get a *second trial* after those processes have exited. If they fail again, the pool
+starts the old code's processes again. See docs/internals/decisions/0072-deploys.md.
 
 This module must not import anything late, because the files on the disk may belong to another release by then.
 """

@@ -7,6 +7,8 @@ import pytest
 from kit.releases import shop  # noqa: F401
 from kit.waiting import wait_until
 
+from penstock.client.connection.operations import list_connected_pools
+
 pytestmark = pytest.mark.slow
 # ruff: noqa: F811
 
@@ -18,6 +20,7 @@ if (HOME / "pid").exists() and (HOME / "pid").read_text() == str(os.getpid()):
 """
 
 
+@pytest.mark.long
 def test_a_restart_cleans_up_after_the_import_and_survives_the_warnings_of_slurm(shop):
     shop.release(1, more=UNPACKING)
     shop.start("--ranks=1")
@@ -133,12 +136,15 @@ def track(parcel):
 
 
 @pytest.mark.long
-def test_the_command_names_the_handler_that_it_waits_for(shop):
-    shop.release(1, more=HANGING)
+def test_the_command_names_the_handler_that_it_waits_for_and_the_others_go_on(shop):
+    shop.client.create_queue("invoices")
+    shop.release(1, more=HANGING + HANDLER % ("orders", "invoices", "bill"))
     shop.start()
     shop.penstock("push", "parcels", "{}")
     wait_until(shop.starts, "the handler is called")
     command = shop.begin_restart("is waiting for the handler track to finish")
+    shop.penstock("push", "orders", "7")
+    assert shop.penstock("pull", "invoices", "--wait=60s").stdout == "7\n"
     shop.open("track")
     assert command.wait(60) == 0
 
@@ -148,5 +154,6 @@ def test_the_command_names_a_pool_whose_connection_was_lost(shop):
     shop.start("--name=gone")
     shop.start()
     shop.pools[0].kill()
-    wait_until(lambda: len(shop.client.pools()) == 1, "the broker misses the killed pool")
+    wait_until(lambda: len(shop.client._run(list_connected_pools())) == 1, "the killed pool's session expires")
+    wait_until(lambda: len(shop.client.pools()) == 1, "the broker forgets the killed pool's report")
     assert f"(pid {shop.pools[0].pid}) was not reached" in shop.penstock("pool", "restart").stderr
