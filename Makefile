@@ -66,7 +66,7 @@ test-slow: install-all ## Run the tests marked `slow`, in under 20 minutes on tw
 
 # These tests are of code that reads bytecode, annotations or pickles, or whose imports are lazy.
 VERSION_TESTS := tests/capture tests/client/reuse tests/client/values tests/compute/tasks tests/laws/values \
-	$(addprefix tests/compute/test_,functions.py wrappers.py) tests/adapters/test_joblib.py \
+	$(addprefix tests/compute/test_,functions.py wrappers.py) tests/adapters/test_joblib.py tests/client/test_skipped_messages.py \
 	tests/executor/pipelines tests/executor/test_executor.py tests/test_fixed_costs.py tests/test_layers.py \
 	$(addprefix tests/upgrade/test_,moved_modules.py other_python.py pickles.py study_of_classes.py)
 test-newest: JOBS := 4

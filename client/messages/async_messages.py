@@ -128,6 +128,8 @@ class AsyncMessage(BaseMessage):
     while its consumer renews the lease. These methods return a receipt at once. Awaiting the receipt confirms that the
     operation is durable, or raises `LeaseLost`.
 
+    If you go on receiving and keep no reference to an unsettled message, it is nacked after about one lease.
+
     Attributes:
         body: The content of the message, as bytes.
     """

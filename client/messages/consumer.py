@@ -29,6 +29,8 @@ class Message(BaseMessage):
     while its consumer renews the lease. These methods return a receipt at once, and the operations are sent in batches.
     The receipt's `wait` confirms that the operation is durable, or raises `LeaseLost`.
 
+    If you go on receiving and keep no reference to an unsettled message, it is nacked after about one lease.
+
     Attributes:
         body: The content of the message, as bytes.
     """
@@ -202,6 +204,7 @@ class Consumer(SyncMethods, BaseConsumer[Message, AckReceipt], Closing):
             message = self.receive()
             if message is not None:
                 yield message
+                del message  # A message that the loop has skipped must not look as if it were still in use.
 
     def run(self, handler: Callable[[Message], object]) -> None:
         """Call a function with each message, until `stop` is called.

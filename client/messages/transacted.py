@@ -24,7 +24,8 @@ class TransactedMessages:
 
     def __init__(self, connection: BaseConnection) -> None:
         self._connection = connection
-        self._messages: dict[tuple[Delivery, int], None] = {}
+        # It keeps the messages themselves until a refusal, so that they do not count as dropped by the program.
+        self._messages: dict[tuple[Delivery, int], BaseMessage | None] = {}
 
     def add(self, message: Any) -> tuple[int, tuple[int, int]]:
         """Add a message to the transaction, and return its lease id and its (offset, 1) range.
@@ -44,7 +45,7 @@ class TransactedMessages:
         if delivery.lost_reason or delivery.settled[index]:
             raise delivery.make_lost_error(index)
 
-        self._messages[delivery, index] = None
+        self._messages[delivery, index] = message
         return delivery.lease, (message.offset, 1)
 
     def wait_for_sends(self) -> Steps[None]:
@@ -132,6 +133,9 @@ class TransactedMessages:
                 if not delivery.lost_reason and not delivery.is_cancelled(index):
                     delivery.unsettle(index)
                     delivery.consumer.keep(delivery)
+                    if (message := self._messages[delivery, index]) is not None:
+                        delivery.restore(index, message)
+            self._messages = dict.fromkeys(self._messages)
 
     @property
     def _deliveries(self) -> list[Delivery]:

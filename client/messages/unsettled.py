@@ -20,6 +20,7 @@ from .refusals import REFUSAL_GRACE_MS, WARN_INTERVAL_MS
 
 EXPIRY_CHECKS = 20
 EXPIRY_S = 0.05
+SKIPPED = "the consumer went on without settling the message"  # The reason that is recorded with the failure.
 
 MessageRef = tuple[Delivery, int]  # A delivery, and the index of a message in it.
 
@@ -27,7 +28,7 @@ log = logging.getLogger("penstock")
 
 
 class UnsettledMessages:
-    """Settles messages after an exception or a refused `complete`, and warns about messages that hold a consumer up."""
+    """Settles messages that were skipped, raised an exception or had a refused `complete`, and warns about others."""
 
     def __init__(self, held_acks: HeldAcks, lease_ms: int) -> None:
         self.receipts: WeakValueDictionary[MessageRef, object] = WeakValueDictionary()  # Of `complete` with outputs.
@@ -161,9 +162,10 @@ class UnsettledMessages:
                 yield Wait(lambda: False, EXPIRY_S)
 
     def review(self, now_ms: int) -> None:
-        """Log the warnings that are due. Runs at each renewal of the leases, with the connection's lock held."""
+        """Fail skipped messages, and log warnings. Runs at each renewal of the leases, with the connection's lock."""
         self._warn_if_stalled(now_ms)
         if self._prefetcher._renew:
+            self._fail_skipped(now_ms)
             self._warn_if_passed_over(now_ms)
 
     def _find_unsettled(self) -> list[MessageRef]:
@@ -179,6 +181,35 @@ class UnsettledMessages:
         """Return whether the message's receiver has asked for further messages, or has ended while others ask."""
         _, clock, trail, _ = message_ref[0].take_of(message_ref[1])
         return (trail.asked_at if trail.actor() else self._prefetcher.asked_at) > clock
+
+    def _fail_skipped(self, now_ms: int) -> None:
+        """Fail the messages that have been passed over for a whole lease, and that the program no longer has."""
+        overdue = [
+            (delivery, index)
+            for (delivery, index), since_ms in self._passed_ms.items()
+            if now_ms - since_ms >= self._lease_ms and not delivery.settled[index] and not delivery.lost_reason
+        ]
+        if not overdue:
+            return
+        from .references import find_unreachable  # Most programs never need this module.
+
+        skipped = find_unreachable([message_ref for message_ref in overdue if message_ref not in self._refused])
+        for delivery, index in skipped:
+            self._sender.settle("nack", (delivery, index, index + 1), nack_args(None, SKIPPED), None)
+            self._warned.discard((delivery, index))
+            if not delivery.unsettled_count:
+                self._prefetcher.drop(delivery)  # The lease need not be renewed any more.
+
+        if skipped:
+            self._sender.send_gathered()
+            delivery, index = skipped[0]
+            log.warning(
+                "the program has dropped message %s/%d%s without settling it, so it counts as failed and is delivered "
+                "again: call its ack, nack or release, also after an exception or a failed transaction",
+                delivery.queue,
+                delivery.offset_of(index),
+                f" (and {len(skipped) - 1} more)" if len(skipped) > 1 else "",
+            )
 
     def _warn_if_passed_over(self, now_ms: int) -> None:
         """Warn about the messages that have been passed over for too long.
@@ -207,9 +238,9 @@ class UnsettledMessages:
             self._warned.update(overdue)
             delivery, index = overdue[0]
             log.warning(
-                "the program has gone on for a whole lease without settling message %s/%d%s, which stays leased and is "
-                "not delivered again: unless it is still being processed, call its ack, nack or release, also after "
-                "an exception or a failed transaction",
+                "the program has gone on for a whole lease without settling message %s/%d%s, which stays leased as "
+                "long as the program keeps it: unless it is still being processed, call its ack, nack or release, also "
+                "after an exception or a failed transaction",
                 delivery.queue,
                 delivery.offset_of(index),
                 f" (and {len(overdue) - 1} more)" if len(overdue) > 1 else "",

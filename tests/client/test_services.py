@@ -390,11 +390,12 @@ def test_only_some_exceptions_blame_the_message(client, daemon, queue, prepare, 
     assert client.consumer(queue).receive(timeout=60).failures == failures
 
 
-def test_a_message_that_was_passed_over_stays_leased_and_is_named(client, service, queue, prepare, caplog):
+def test_a_message_that_was_passed_over_but_kept_stays_leased_and_is_named(client, service, queue, prepare, caplog):
     prepare(3)
     consumer = service.consumer(queue, lease=3)
     in_work = consumer.receive(timeout=60)
-    with serving(consumer, lambda it: it.offset == 1 or it.ack()):
+    kept = []
+    with serving(consumer, lambda it: kept.append(it) if it.offset == 1 else it.ack()):
         wait_until(lambda: f"message {queue}/1, which stays leased" in caplog.text, "the warning")
         assert client.describe(queue).leased == 2
     assert in_work.id not in caplog.text
