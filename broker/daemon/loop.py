@@ -39,6 +39,7 @@ from ..storage.late_files import LateFiles
 from ..storage.recovery import load_state_machine
 from ..storage.store import Store
 from ..storage.value_files import ValueFiles
+from .applied_sections import AppliedSections
 from .audit_hash import AuditHash
 from .client_access import ClientAccess
 from .client_socket import ClientSocket, Guests
@@ -148,6 +149,7 @@ class Daemon:
 
         # Set up authentication. The address file exists only if there are users.
         self._files = LateFiles(self.store.directory)
+        self._applied_sections = AppliedSections(self._files)
         self._client_access: ClientAccess | None = None
         if client_keys is None:
             self._files.remove(ADDRESS_FILE)
@@ -170,11 +172,12 @@ class Daemon:
         clock = self.clock
 
         # Run the first turn. On a new broker, a second turn creates the first user.
-        node.declared = self.settings.declared
+        node.declared = self.settings.declare_queues(self._applied_sections.load(), is_primary=False)
         self._write_and_send(node.begin(clock.now_ms()))
         if node.first_user is not None:
             self._write_and_send(node.turn(clock.now_ms(), ()))
         self._sweep_value_files()
+        self._save_applied_sections()
         self._log_started()
 
         lost: list[bytes] = []  # The connections that turned out to be closed in the previous turn.
@@ -214,6 +217,7 @@ class Daemon:
         store.flush()
         client_socket.send(turn.replies)
         self._sweep_value_files()
+        self._save_applied_sections()
         self._audit_hash.log(node.context.state.audit, node.raft.log.commit)
         if self._is_private:  # A user may have many studies, and most of them are much smaller than their reserves.
             store.shrink_reserves()
@@ -331,6 +335,7 @@ class Daemon:
             self._turn_bytes = self.store.commits.limit_turn(self.settings.config.limits.heard_bytes)
             self._audit_hash.log_if_due(now_ms, self.node.context.state.audit, self.node.raft.log.commit)
             self.store.reserve.maintain()
+            self._save_applied_sections()
             self._files.write_outstanding()
             if self._client_access is not None:
                 self.client_socket.slow_down()
@@ -385,10 +390,14 @@ class Daemon:
                 "durability=interval: a crash loses what was acknowledged in the last %d ms", config.storage.interval_ms
             )
 
+    def _save_applied_sections(self) -> None:
+        if self.settings.source is not None or not self._is_private:  # The broker of a program never gets a file.
+            self._applied_sections.save(self.node.declared.applied)
+
     def _reload(self) -> None:
         if self.settings.reload():
             self.node.change_limits(self.settings.limits)
-            self.node.declared = self.settings.declared
+            self.node.declared = self.settings.declare_queues(self.node.declared.applied, self.node.raft.is_primary)
             self.client_socket.change_limits(self.settings.config.limits)
             self._turn_bytes = self.store.commits.limit_turn(self.settings.config.limits.heard_bytes)
             self.store.turn_bytes_max = self.settings.turn_bytes_max

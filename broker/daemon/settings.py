@@ -7,7 +7,7 @@ from zoneinfo import ZoneInfo
 from ...common.errors import InvalidArgument
 from ..config import Config, compare_settings
 from ..config_file import load
-from ..node.declared_queues import DeclaredQueues
+from ..node.declared_queues import DeclaredQueues, Sections
 from ..node.turn_context import Limits
 
 # A network frame may exceed `max_message` by this much, so that a client that sends too much gets a TooLarge error
@@ -37,10 +37,10 @@ class Settings:
             retain_bytes=min(Limits.retain_bytes, storage.map_size_bytes // 16),
         )
 
-    @property
-    def declared(self) -> DeclaredQueues:
-        """The declared queues and topics, which have not been compared with the state yet."""
-        return DeclaredQueues((*self.config.queues.commands, *self.config.topics.commands), self.config.has_users)
+    def declare_queues(self, applied: Sections | None, is_primary: bool) -> DeclaredQueues:
+        """Return the declared queues and topics. `applied` has their sections as this node last applied them."""
+        commands = (*self.config.queues.commands, *self.config.topics.commands)
+        return DeclaredQueues(commands, self.config.has_users, applied, is_primary)
 
     @property
     def frame_max(self) -> int:

@@ -378,8 +378,8 @@ class Node:
             self._add_first_user(self.first_user)
         protocol = context.state.protocol
         if may_propose and self.declared.compared != (self._primary_term, protocol) and protocol >= OLDEST_PROTOCOL:
-            # Once per term, create the queues that the configuration declares.
-            self.declared.create_missing(context)
+            # Once per term, apply the queues that the configuration declares.
+            self.declared.apply(context)
 
         # Handle the requests. If the storage is full and another node has room, hand the primary role to that node.
         if lost:
