@@ -19,6 +19,7 @@ NO_USER: Final = "@"
 VERSION_LENGTH: Final = 10
 # What a pool declares about its code is kept among its queue's task options, under this prefix and the version.
 DECLARED_CODE: Final = "penstock.code."
+DECLARED_RATE: Final = "penstock.rate"  # Likewise, this row has the rate limit that a task has declared for its queue.
 
 _REFERENCE: Final = re.compile(
     rf"([^/]{{1,230}})/([^/]{{1,230}})/([0-9a-f]{{12}})/([0-9a-f]{{32}})/((?:[0-9a-f]{{{VERSION_LENGTH}}})?)"

@@ -193,8 +193,9 @@ class Node:
             self.context, connections, self.blocking, self.checkpoint_policy, lambda: self.thinning.is_busy
         )
         self.requests = RequestHandler(
-            self.context, connections, self.blocking, schedule_runner, self.about_node, self._readers, access
-        )
+            self.context, connections, self.blocking, schedule_runner, self.about_node, self._readers, access,
+            lambda queue: self.declared.has_option(queue, "rate"),
+        )  # fmt: skip
 
     def _with_configured(self, logged: dict[int, Address], applied: int) -> dict[int, Address]:
         """Return the address of each node, merged from the log and the configuration.

@@ -15,7 +15,6 @@ from ...protocol.incarnations import INCARNATION, INCARNATIONS
 from ...protocol.job_status import JobStatus
 from ...protocol.kinds import Integer, Text
 from ...protocol.limits import DIGESTS_MAX, PARENTS_MAX
-from ...protocol.message_options import TASK_PROPERTIES
 from ...protocol.operations import INCARNATIONS_KIND, OPERATIONS
 from ...protocol.reuse import SAVED_VALUES
 from ...protocol.version import KEEPING_PROTOCOL, PROTOCOLS
@@ -35,6 +34,7 @@ from .proposals import (
     batch_args,
     check_payload,
     check_task_options,
+    check_task_row,
     keys_and_kinds,
     unpack_within_limits,
 )
@@ -274,8 +274,10 @@ def _propose_restore_other(args: Args, payload: bytes | None, bounds: Bounds) ->
 
     for task, properties in args["tasks"]:
         # What a pool has declared about its code is stored among the task options, and has other options.
-        is_code = task.startswith(DECLARED_CODE) and properties.keys() == CODE_OPTIONS.keys()
-        check_task_options(properties, CODE_OPTIONS if is_code else TASK_PROPERTIES)
+        if task.startswith(DECLARED_CODE) and properties.keys() == CODE_OPTIONS.keys():
+            check_task_options(properties, CODE_OPTIONS)
+        else:
+            check_task_row(task, properties)
     return Proposal(cmd.DeclareTasks(args["queue"], args["tasks"]), NO_PAYLOAD)
 
 

@@ -177,6 +177,11 @@ class BaseConnection(ABC):
         return self.session.revision >= PROTOCOLS[KEEPING_PROTOCOL].revision
 
     @property
+    def knows_task_rates(self) -> bool:
+        """Whether the broker gives a queue the rate limit that a pool declares for its task."""
+        return self.session.revision >= PROTOCOLS[KEEPING_PROTOCOL].revision
+
+    @property
     def knows_environments(self) -> bool:
         """Whether the broker takes the environments of pools, and passes them on in replies to `job_find`."""
         return self.session.revision >= PROTOCOLS[KEEPING_PROTOCOL].revision
