@@ -48,6 +48,7 @@ from ..state.events import (
 )
 from ..state.sessions import Session
 from .bad_hosts import BadHosts
+from .event_versions import EventVersions
 from .gathering import Gathering
 from .leasing import Leasing, Source, bounds_of
 from .limit_checks import check_waiting
@@ -108,7 +109,10 @@ class BlockingRequests:
         refusals = Refusals()
         self.bad_hosts = BadHosts(context, self.pools, self._latest_sources, refusals)
         self.other_versions = OtherVersions(context, refusals, self.bad_hosts)
-        self._leasing = Leasing(context, paused, self.bad_hosts, self.other_versions, self.releases.awaited)
+        self.event_versions = EventVersions(context)
+        self._leasing = Leasing(
+            context, paused, self.bad_hosts, self.other_versions, self.event_versions, self.releases.awaited
+        )
 
     # -- pulls --------------------------------------------------------------------------------------------------------
 
@@ -120,6 +124,9 @@ class BlockingRequests:
         sources = leasing.parse_sources(args, session.user)
         state.work += SOURCE_WORK * (len(sources) - 1)
         self._latest_sources[session.id] = sources
+        if "outline" in args:
+            for source in sources:
+                self.event_versions.record_pull(route, (source.queue_id, source.group), args["outline"])
         self.waiting.remove(session.id, sequence)  # A repeated request replaces the original.
 
         # Look for a lease that this request has already been granted.
@@ -598,6 +605,7 @@ class BlockingRequests:
         self._latest_sources.clear()
         self.bad_hosts.scores.clear()
         self.other_versions.clear()
+        self.event_versions.clear()
         self.releases.clear()
         return [(waiter.route, waiter.sequence) for waiter in self.waiting.drain()]
 

@@ -8,6 +8,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final
 
+from ...protocol.limits import DEPLOY_MS, REFUSED_DELAY_MAX_MS, REFUSED_DELAY_MIN_MS
 from ...protocol.outlines import format_opaque_outline
 from ..queues.queue import Queue
 from ..queues.ranges import RangeSet
@@ -71,6 +72,19 @@ class QueueRefusals:
             end = min(end, jobs.end_at(first) or jobs.next_start(first) or end)
         return end
 
+    def wait_for_missing(self, offset: int, now_ms: int) -> int | None:
+        """Return the release delay for a job that was left to a version that no pool runs any more.
+
+        Returns None if the job awaits no version, or has waited for DEPLOY_MS.
+        """
+        if not (awaited := self.find_awaited(offset)):
+            return None
+        waited_ms = now_ms - max([self.missed_ms.setdefault(outline, now_ms) for outline in awaited])
+        if waited_ms >= DEPLOY_MS:
+            return None
+        # The delay is a quarter of the time waited so far, within fixed bounds.
+        return min(max(waited_ms // 4, REFUSED_DELAY_MIN_MS), REFUSED_DELAY_MAX_MS)
+
     def forget_below(self, offset: int) -> None:
         for jobs_by_outline in self.refused, self.awaiting:
             for outline, jobs in [*jobs_by_outline.items()]:
@@ -107,13 +121,13 @@ class Refusals:
             self._additions += 1
         self._additions += 1
 
-    def find_unfinished(self, queue: Queue) -> QueueRefusals | None:
+    def find_unfinished(self, queue: Queue, group: str = "") -> QueueRefusals | None:
         """Forget the refusals of a queue's finished jobs, and return the rest, or None if there are none."""
         refusals = self.queues.get(queue.id)
         if refusals is None:
             return None
-        # All jobs below the floor of the queue's only consumer group have finished.
-        refusals.forget_below(queue.groups[""].floor)
+        # All jobs below the floor of the consumer group have finished.
+        refusals.forget_below(queue.groups[group].floor)
         if not refusals.refused:
             del self.queues[queue.id]
             return None
