@@ -1,10 +1,12 @@
 """Creates the queues and topics of a chain, sends its inputs, and collects its results."""
 
+from random import Random
+
 import penstock
 
 from .history import History, Result
 from .plan import PARTS, RESULTS, Link, choose_key
-from .work import Item
+from .work import Item, RenamedItem
 
 LIMIT = 20  # If the plan has limits, each queue that a handler sends to holds this many messages.
 RECEIVE_S = 60
@@ -17,6 +19,8 @@ class Chain:
         self._history = history
         self._plan = history.plan
         self._client = client
+        self.shapes = [Item]  # Each input has one of these classes.
+        self._random = Random(history.plan.seed)
 
     def create(self) -> None:
         """Create the sources and the queue of results."""
@@ -37,7 +41,7 @@ class Chain:
         first = self._history.input_count
         with self._client.producer(self._plan.links[0].source) as producer:
             for number in range(first, first + count):
-                producer.send_json(Item(number, [], held_by), key=choose_key(number))
+                producer.send_json(self._random.choice(self.shapes)(number, [], held_by), key=choose_key(number))
         self._history.input_count += count
 
     def count_unfinished(self) -> int:
@@ -59,7 +63,7 @@ class Chain:
                 messages = consumer.receive_many(min(remaining, 1000), timeout=RECEIVE_S)
                 assert messages, f"{remaining} results are ready, but none was delivered"
                 for message in messages:
-                    item = message.json(Item)
+                    item = message.json(Item | RenamedItem)
                     self._history.results.append(Result(item.number, tuple(item.path), message.key))
                 consumer.ack_many(messages).wait()
                 remaining -= len(messages)

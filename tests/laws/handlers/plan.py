@@ -14,6 +14,9 @@ HARMLESS_EVENTS = (
     "restart",  # `penstock pool restart` restarts all pools.
     "drain",  # A pool is drained and resumed.
     "full",  # Nobody reads the results until their queue is full.
+    "rename",  # New code renames a field. It runs beside the old code, and inputs of both shapes arrive.
+    "broken_hook",  # `pool restart` is run for code whose `around_worker` hook raises.
+    "missing_send_to",  # `pool restart` is run for code whose last handler sends to a queue that does not exist.
 )
 REPEATING_EVENTS = (
     "kill_handler",  # The process of a handler is killed.
@@ -21,6 +24,8 @@ REPEATING_EVENTS = (
     "failover",  # The primary of three nodes is killed.
     "grace",  # A pool gets SIGTERM, and a call outlasts the grace period.
     "full_grace",  # A pool gets SIGTERM, and the queue of results stays full beyond the grace period.
+    "hung_call",  # `pool restart` is run while a call hangs until its time limit.
+    "rename_restart",  # The broker is killed and started again while old and new code run side by side.
 )
 EVENTS = HARMLESS_EVENTS + REPEATING_EVENTS
 

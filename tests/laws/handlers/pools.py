@@ -1,6 +1,7 @@
 """Starts the pools of a chain, and finds out which of their processes handles what."""
 
 import json
+from collections.abc import Iterator
 from typing import NamedTuple
 
 from ..stage import START_S, Stage
@@ -32,7 +33,11 @@ class Pools:
         self._started_count = 0
         self._log = stage.directory / CALLS_FILE
         self._log.touch()
-        (stage.directory / f"{MODULE}.py").write_text(format_module(plan))
+        self.module = MODULE  # The next pool runs this module.
+        self.write_code()
+
+    def write_code(self, change: str = "") -> None:
+        (self._stage.directory / f"{self.module}.py").write_text(format_module(self._plan, change))
 
     def start(self) -> None:
         """Start one more pool, without waiting for it."""
@@ -41,7 +46,7 @@ class Pools:
 
         # Unless the plan says so, no grace period and no lease should end, even on a busy machine.
         grace_s = SHORT_GRACE_S if self._plan.outlasts_grace else START_S
-        command = f"pool start --tasks {MODULE} --name {name} --grace {grace_s}s"
+        command = f"pool start --tasks {self.module} --name {name} --grace {grace_s}s"
         if self._plan.may_repeat:
             command += f" --lease {SHORT_LEASE_S}s"
         self.start_command(name, command, LAWS_POOL=name, LAWS_DIRECTORY=str(self._stage.directory))
@@ -57,11 +62,17 @@ class Pools:
         self.running.remove(name)
         self._stage.signal(name, signal_number)
 
+    def count_calls(self, handler: int, number: int) -> int:
+        return sum((call.handler, call.number) == (handler, number) for call in self._read_calls())
+
+    def _read_calls(self) -> Iterator[Call]:
+        """Yield the calls, newest first."""
+        *lines, _unfinished_line = self._log.read_bytes().split(b"\n")
+        return (Call(**json.loads(line)) for line in reversed(lines))
+
     def find_call(self, handler: int, first_number: int) -> Call | None:
         """Return a handler's latest call for an input from `first_number` on, or None if there is none."""
-        *lines, _unfinished_line = self._log.read_bytes().split(b"\n")
-        for line in reversed(lines):
-            call = Call(**json.loads(line))
+        for call in self._read_calls():
             if call.handler == handler and call.number >= first_number:
                 return call
         return None

@@ -16,11 +16,12 @@ import penstock
 
 from ..stage import START_S, Stage
 from .chain import Chain
+from .code import RENAMED_MODULE
 from .history import History
 from .laws import judge
-from .plan import Plan
+from .plan import PARTS, Plan
 from .pools import Call, Pools
-from .work import RELEASE_FILE
+from .work import RELEASE_FILE, Item, RenamedItem
 
 STEP_S = 0.03
 WAIT_S = 90
@@ -107,6 +108,14 @@ class Run:
                 self._fail_over()
             case "grace":
                 self._stop_during_long_call()
+            case "rename" | "rename_restart":
+                self._deploy_renamed_field()
+            case "broken_hook":
+                self._deploy_broken_code("the model was not copied")
+            case "missing_send_to":
+                self._deploy_broken_code("typo")
+            case "hung_call":
+                self._restart_during_hung_call()
             case "full_grace":
                 self._fill_results()
                 call = self._wait_for_call(self._plan.links[-1].index, first_number=0)
@@ -152,18 +161,64 @@ class Run:
         self._cluster.primary(other_than=primary)
 
     def _stop_during_long_call(self) -> None:
+        self._replace_pool(self._start_long_call().pool, signal.SIGTERM)
+
+    def _start_long_call(self) -> Call:
         self._has_load = False  # The long call has to be the latest call of its handler.
         number = self.history.input_count
         self._chain.send(1, held_by=self._plan.target)
         call = self._wait_for_call(self._plan.target, number)
         self._has_load = True
-        self._replace_pool(call.pool, signal.SIGTERM)
+        return call
 
-    def _run_command(self, name: str, command: str) -> None:
+    def _restart_during_hung_call(self) -> None:
+        call = self._start_long_call()
+        self._pools.start_command("restart", "pool restart")
+        # Generators before this handler turn one input into several events, which all hang.
+        events = PARTS ** sum(link.is_generator for link in self._plan.links[: call.handler])
+        started_at_once = min(events, self._plan.pools * self._plan.concurrency)
+        self._wait(
+            lambda: self._pools.count_calls(call.handler, call.number) > started_at_once, "the hung call goes on"
+        )
+        (self._stage.directory / RELEASE_FILE).touch()
+        self._wait_for_command("restart", "pool restart")
+
+    def _deploy_renamed_field(self) -> None:
+        """Run new code beside the old pools, and stop those once the senders have changed to the new shape."""
+        old_pools = [*self._pools.running]
+        self._pools.module = RENAMED_MODULE
+        self._pools.write_code("rename")
+        self._pools.start()
+        self._wait_for_pools()
+
+        self._chain.shapes = [Item, RenamedItem]
+        self._chain.send(3 * BACKLOG)
+        if self._plan.event == "rename_restart":
+            self._stage.start_broker()
+        self._chain.send(BACKLOG)
+        self._has_load = False
+        self._wait_until_settled()
+
+        self._chain.shapes = [RenamedItem]
+        self._has_load = True
+        for name in old_pools:
+            self._pools.end(name, signal.SIGTERM)
+            self._wait(lambda name=name: self._stage.poll(name) is not None, f"{name} has not exited")
+
+    def _deploy_broken_code(self, cause: str) -> None:
+        self._pools.write_code(self._plan.event)
+        self._run_command("restart", "pool restart", exit_code=1)
+        if cause not in (self._stage.directory / "restart.log").read_text():
+            raise Stuck(f"`pool restart` does not show the cause: {self._read_log('restart')}")
+
+    def _run_command(self, name: str, command: str, exit_code: int = 0) -> None:
         self._pools.start_command(name, command)
+        self._wait_for_command(name, command, exit_code)
+
+    def _wait_for_command(self, name: str, command: str, exit_code: int = 0) -> None:
         self._wait(lambda: self._stage.poll(name) is not None, f"`{command}` has not finished")
-        if self._stage.poll(name) != 0:
-            raise Stuck(f"`{command}` has failed: {self._read_log(name)}")
+        if self._stage.poll(name) != exit_code:
+            raise Stuck(f"`{command}` has exited with {self._stage.poll(name)}: {self._read_log(name)}")
 
     def _wait_for_call(self, handler: int, first_number: int) -> Call:
         return self._wait(lambda: self._pools.find_call(handler, first_number), f"handler {handler} is not called")

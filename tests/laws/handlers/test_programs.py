@@ -17,7 +17,7 @@ def check_laws(plan, directory):
 
 
 def test_a_generated_chain_obeys_the_laws(tmp_path):
-    plan = draw(SEED)
+    plan = draw(SEED, event="sigterm")
     parts = plan.event, plan.styles, plan.keyed
     assert parts == ("sigterm", ("plain", "async_generator"), True), "the draw has changed, so choose another seed"
     check_laws(plan, tmp_path)

@@ -22,19 +22,32 @@ class Item:
     held_by: int | None = None  # The handler with this index does not return until RELEASE_FILE exists.
 
 
+@dataclass
+class RenamedItem:
+    """An item of the new code, which does not fit `Item`."""
+
+    number: int
+    parts: list[int]
+    held_by: int | None = None
+
+    @property
+    def path(self) -> list[int]:
+        return self.parts
+
+
 def work(index: int, item: Item, part: int) -> Item:
     """Work on an item as the handler with this index, and return one output."""
     _log_call(index, item)
     for seconds in _list_waits(index, item):
         time.sleep(seconds)
-    return Item(item.number, [*item.path, part], item.held_by)
+    return type(item)(item.number, [*item.path, part], item.held_by)
 
 
 async def work_async(index: int, item: Item, part: int) -> Item:
     _log_call(index, item)
     for seconds in _list_waits(index, item):
         await asyncio.sleep(seconds)
-    return Item(item.number, [*item.path, part], item.held_by)
+    return type(item)(item.number, [*item.path, part], item.held_by)
 
 
 def _list_waits(index: int, item: Item) -> Iterator[float]:
