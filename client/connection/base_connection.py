@@ -186,6 +186,11 @@ class BaseConnection(ABC):
         """Whether the broker takes the environments of pools, and passes them on in replies to `job_find`."""
         return self.session.revision >= PROTOCOLS[KEEPING_PROTOCOL].revision
 
+    @property
+    def knows_event_outlines(self) -> bool:
+        """Whether the broker can leave an event to another version of its handler."""
+        return self.session.revision >= PROTOCOLS[KEEPING_PROTOCOL].revision
+
     def blocks_application(self) -> bool:
         """Return whether none of the application's code can run while the current call waits for the broker."""
         return False

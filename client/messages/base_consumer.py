@@ -45,6 +45,7 @@ class BaseConsumer[M: BaseMessage, R: BaseAckReceipt](metaclass=HidingGuesses):
 
     MESSAGE: type[M]
     RECEIPT: type[R]
+    _outline: str | None = None  # The version of the handler for which this consumer pulls, if any.
     _keeps_stubs = False  # If true, bodies that are too large for a message are not downloaded.
     _SENDER = AckSender
     _PREFETCHER = Prefetcher
@@ -166,11 +167,13 @@ class BaseConsumer[M: BaseMessage, R: BaseAckReceipt](metaclass=HidingGuesses):
     def _source_args(self) -> dict[str, Any]:
         """Return the arguments of a pull request that select the queues, the tasks and the resource limits."""
         sources = self._sources
-        room_args = {} if self._room is None else {"room": self._room}
+        extra_args: dict[str, Any] = {} if self._room is None else {"room": self._room}
+        if self._outline is not None and self._connection.knows_event_outlines:
+            extra_args["outline"] = self._outline
         if len(sources) > 1:
-            return {"queues": [[queue, self.group, tasks] for queue, tasks in sources.items()], **room_args}
+            return {"queues": [[queue, self.group, tasks] for queue, tasks in sources.items()], **extra_args}
         ((queue, tasks),) = sources.items()
-        return {"queue": queue, "group": self.group, **room_args} | ({} if tasks is None else {"tasks": tasks})
+        return {"queue": queue, "group": self.group, **extra_args} | ({} if tasks is None else {"tasks": tasks})
 
     @property
     def lost(self) -> int:

@@ -23,6 +23,7 @@ from ..tasks.handler import Handler, InputRejected
 from ..tasks.hooks import Hooks, around_messages
 from .handler_calls import SlotGuard
 from .handler_reporter import HandlerReporter
+from .unfit_events import UnfitEvents
 
 if TYPE_CHECKING:
     import asyncio
@@ -54,6 +55,7 @@ class HandlerService:
         self._reporter = reporter
         self._guards = [SlotGuard(handler, slots.get_slot(index)) for index in range(handler.concurrency)]
         self._label = HandlerLabel(handler.title)
+        self._unfit_events = UnfitEvents(handler)
         self._endpoints = endpoints
         self._lease = lease
         self._is_traced = False
@@ -201,6 +203,7 @@ class HandlerService:
         handler = self._handler
         with ExitStack() as stack:
             consumer = stack.enter_context(client.consumer(handler.source, group=handler.group, lease=self._lease))
+            self._unfit_events.announce(consumer)
             producer = stack.enter_context(client.producer(handler.send_to)) if handler.send_to else None
 
             def run_loop(guard: SlotGuard) -> None:
@@ -243,6 +246,7 @@ class HandlerService:
             enter = stack.enter_async_context
             client = await enter(connect_async(self._endpoints, **options))
             consumer = await enter(client.consumer(handler.source, group=handler.group, lease=self._lease))
+            self._unfit_events.announce(consumer)
             producer = await enter(client.producer(handler.send_to)) if handler.send_to else None
 
             event_loop = asyncio.get_running_loop()
@@ -280,6 +284,8 @@ class HandlerService:
                 reporter.failed += 1
                 return None
             except Exception as error:
+                if consumer._connection.run(self._unfit_events.hand_on(consumer, message, error)):
+                    return None
                 self._count_error(error, consumer)
                 raise
             if value is None:  # Any other value is one that `Consumer.run` refuses.
@@ -309,6 +315,8 @@ class HandlerService:
                 reporter.failed += 1
                 return None
             except Exception as error:
+                if await consumer._connection.run(self._unfit_events.hand_on(consumer, message, error)):
+                    return None
                 self._count_error(error, consumer)
                 raise
             if value is None:  # Any other value is one that the consumer's `run` refuses.

@@ -1,4 +1,4 @@
-"""Describes which arguments a pool's version of a task accepts (see `protocol/outlines.py`)."""
+"""Describes which arguments a pool's version of a task or handler accepts (see `protocol/outlines.py`)."""
 
 import logging
 from collections.abc import Collection, Container, Mapping
@@ -27,6 +27,16 @@ def outline_task(task: Task[..., Any], user_modules: Container[str], code_versio
     except Exception:  # Evaluating an annotation or a `repr` runs the user's code, which must not stop the pool.
         log.debug("the task %s is compared with other pools by the version of its code", task.name, exc_info=True)
         return format_opaque_outline(code_version)
+
+
+def outline_event(annotation: Any, user_modules: Container[str]) -> str:
+    """Return a digest that changes with the events that a handler with this annotation accepts."""
+    rules = RuleText(user_modules)
+    try:
+        rules.add_annotation(annotation)
+    except Exception:  # Evaluating an annotation or a `repr` runs the user's code, which must not stop the handler.
+        log.debug("only a part of %s is compared with other pools", annotation, exc_info=True)
+    return compute_digest(str(rules))
 
 
 def outline_functions(allowed: Collection[str], sources: Mapping[str, Source]) -> str:
