@@ -109,7 +109,7 @@ class BlockingRequests:
         refusals = Refusals()
         self.bad_hosts = BadHosts(context, self.pools, self._latest_sources, refusals)
         self.other_versions = OtherVersions(context, refusals, self.bad_hosts)
-        self.event_versions = EventVersions(context)
+        self.event_versions = EventVersions(context, self.other_versions)
         self._leasing = Leasing(
             context, paused, self.bad_hosts, self.other_versions, self.event_versions, self.releases.awaited
         )

@@ -48,13 +48,19 @@ class EarlierPools:
         code = _find_code(self._state.pools.current(session))
         self._returned.update((queue, code) for queue in queues if code in self._lifetimes.get(queue, ()))
 
-    def is_other_version_missing(self, session: int, queue: Queue, offset: int) -> bool:
+    def is_other_version_missing(self, session: int | None, queue: Queue, offset: int) -> bool:
         """Return whether an earlier primary may have left a job to a version that has not returned yet.
 
-        That version must have run beside the version of the pool `session`, and after the job was submitted.
+        That version must have run beside the version of the pool `session`, and after the job was submitted. Without a
+        session, any version that has returned counts as the refusing one.
         """
+        if session is not None:
+            return self._is_missing_beside(_find_code(self._state.pools.current(session)), queue, offset)
+        returned_codes = [code for code in self._lifetimes.get(queue.name, ()) if (queue.name, code) in self._returned]
+        return any(self._is_missing_beside(code, queue, offset) for code in returned_codes)
+
+    def _is_missing_beside(self, refusing_code: str, queue: Queue, offset: int) -> bool:
         lifetimes = self._lifetimes.get(queue.name, {})
-        refusing_code = _find_code(self._state.pools.current(session))
         if refusing_code not in lifetimes:
             return False
 

@@ -12,7 +12,7 @@ from ...common.errors import LeaseLost
 from ...protocol.limits import REFUSED_DELAY_MIN_MS
 from ..queues.consumer_group import Group
 from ..queues.queue import Queue
-from .other_versions import FIRST_REPORT_MS
+from .other_versions import FIRST_REPORT_MS, OtherVersions
 from .refusals import QueueRefusals, Refusals
 from .turn_context import TurnContext
 
@@ -24,8 +24,9 @@ type SourceKey = tuple[int, str]  # The id of a queue or topic, and the name of 
 class EventVersions:
     """Decides what becomes of refused events, and which of them a handler does not get."""
 
-    def __init__(self, context: TurnContext) -> None:
+    def __init__(self, context: TurnContext, other_versions: OtherVersions) -> None:
         self._context = context
+        self._other_versions = other_versions
         self._outlines: dict[SourceKey, dict[bytes, str]] = {}  # For each source, its readers' outlines by connection.
         self._refusals: dict[str, Refusals] = {}  # The keys are the names of groups.
         self._serving_since_ms: int | None = None
@@ -72,7 +73,8 @@ class EventVersions:
             return 0
         if self._may_miss_readers(queue, len(readers)):
             return REFUSED_DELAY_MIN_MS
-        return earlier.wait_for_missing(offset, self._context.now_ms)
+        delay_ms = earlier.wait_for_missing(offset, self._context.now_ms)
+        return delay_ms or self._other_versions.wait_for_earlier(None, queue, offset)
 
     def _may_miss_readers(self, queue: Queue, reader_count: int) -> bool:
         """Return whether this primary is so new that a handler of a running pool may not have pulled yet."""

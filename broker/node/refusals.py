@@ -79,11 +79,7 @@ class QueueRefusals:
         """
         if not (awaited := self.find_awaited(offset)):
             return None
-        waited_ms = now_ms - max([self.missed_ms.setdefault(outline, now_ms) for outline in awaited])
-        if waited_ms >= DEPLOY_MS:
-            return None
-        # The delay is a quarter of the time waited so far, within fixed bounds.
-        return min(max(waited_ms // 4, REFUSED_DELAY_MIN_MS), REFUSED_DELAY_MAX_MS)
+        return choose_delay_ms(now_ms - max([self.missed_ms.setdefault(outline, now_ms) for outline in awaited]))
 
     def forget_below(self, offset: int) -> None:
         for jobs_by_outline in self.refused, self.awaiting:
@@ -149,3 +145,11 @@ class Refusals:
         ]
         if len(job_sets) > VERSIONS_MAX or sum(map(len, job_sets)) > RANGES_MAX:
             self.queues.clear()
+
+
+def choose_delay_ms(waited_ms: int) -> int | None:
+    """Return the next delay of a job that has waited this long for a missing version, or None after DEPLOY_MS."""
+    if waited_ms >= DEPLOY_MS:
+        return None
+    # The delay is a quarter of the time waited so far, within fixed bounds.
+    return min(max(waited_ms // 4, REFUSED_DELAY_MIN_MS), REFUSED_DELAY_MAX_MS)

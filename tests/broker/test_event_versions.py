@@ -7,6 +7,7 @@ import pytest
 from kit.world import Client, World
 
 from penstock.broker.node.other_versions import FIRST_REPORT_MS
+from penstock.protocol.bundles import pool_client_name
 from penstock.protocol.headers import KEY
 from penstock.protocol.limits import DEPLOY_MS, REFUSED_DELAY_MIN_MS
 from penstock.protocol.version import VERSION
@@ -57,6 +58,12 @@ def start(kind="queue", options=None, outlines=("old", "new")):
     for reader in readers:
         reader.pull()
     return world, user, readers
+
+
+def report_pool(world, host, code):
+    about = dict.fromkeys(("done", "failed", "started_ms", "pid", "busy", "in_hand", "ranks"), 1)
+    about |= {"queues": ["events"], "host": host, "name": "p", "phase": "ready", "tasks": "", "release": VERSION}
+    assert Client(world, pool_client_name("p", host, 1, code, False)).do("pool_report", **about).status == "ok"
 
 
 def count_dead(user):
@@ -134,10 +141,8 @@ def test_an_event_waits_for_a_while_for_a_version_that_has_stopped():
 
 def test_a_new_primary_waits_for_the_handlers_of_its_other_pools():
     world, user, _ = start()
-    about = dict.fromkeys(("done", "failed", "started_ms", "pid", "busy", "in_hand", "ranks"), 1)
-    for name in "ab":
-        report = {"queues": ["events"], "host": name, "name": name, "phase": "ready", "tasks": "", "release": VERSION}
-        assert Client(world, name).do("pool_report", **report, **about).status == "ok"
+    for host in "ab":
+        report_pool(world, host, "a" * 10)
     user.append("events", b"new")
     world.restart(clean=False)
 
@@ -145,6 +150,23 @@ def test_a_new_primary_waits_for_the_handlers_of_its_other_pools():
     reply = old.pull()
     assert old.refuse(reply, 0) == REFUSED_DELAY_MIN_MS
     world.advance(FIRST_REPORT_MS)
+    assert old.refuse(reply, 0) is None
+
+
+def test_after_a_restart_an_event_waits_for_code_that_ran_beside_the_refusing_code():
+    world, user, _ = start()
+    report_pool(world, "a", "a" * 10)
+    report_pool(world, "b", "b" * 10)
+    world.advance(1_000)
+    user.append("events", b"new")
+    world.restart(clean=False)
+
+    report_pool(world, "a", "a" * 10)
+    old = Reader(world, "again", "old", "")
+    reply = old.pull()
+    world.advance(FIRST_REPORT_MS)
+    assert old.refuse(reply, 0) > 0
+    report_pool(world, "b", "b" * 10)
     assert old.refuse(reply, 0) is None
 
 

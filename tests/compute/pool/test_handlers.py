@@ -318,3 +318,33 @@ def test_the_pool_of_django_runs_handlers_with_fresh_connections(project):
     for name in "ana", "bob":
         send(project.client, name)
         assert receive(project.client).json() is True
+
+
+RENAMED = """
+import dataclasses, penstock
+
+@dataclasses.dataclass
+class Order:
+    {field}: int
+
+@penstock.handler("orders", send_to="invoices")
+{keyword} bill(order: Order) -> list:
+    return [*vars(order).items()]
+"""
+
+
+def test_an_event_goes_to_the_version_that_can_read_it_and_a_bad_one_dies(shop):
+    shop.client.create_queue("orders", max_failures=1)
+    shop.client.create_queue("invoices")
+    for number, (field, keyword) in enumerate([("total", "def"), ("amount", "async def")], 1):
+        shop.release(number, more=RENAMED.format(field=field, keyword=keyword))
+        shop.start(f"--name=pool{number}")
+
+    events = [{field: n} for n in range(10) for field in ("total", "amount")]
+    with shop.client.producer("orders") as producer:
+        for event in *events, {"neither": 0}:
+            producer.send_json(event)
+    invoices = [dict(receive(shop.client).json()) for _ in events]
+    assert sorted(invoices, key=str) == sorted(events, key=str)
+    wait_until(lambda: shop.client.describe("orders").dead == 1, "the bad event is dead")
+    assert [message.json() for message in shop.client.peek("orders.dead", 5)] == [{"neither": 0}]
