@@ -371,5 +371,6 @@ def test_the_search_past_refusals_skips_an_imported_job_that_does_not_own_its_ke
     world = World()
     job = {"text": "x", "attempt": 1, "headers": {"penstock-key": "k"}}
     queue = import_lines(world, {"message": "jobs/0", **job}, {"message": "jobs/1", **job}, ordered_by="key")
-    verdicts = JobChoice(world.node.context, None, None)._search_past_refusals(Judge(0, queue, None, None), None)
+    judge = Judge(0, queue, queue.groups[""], None, None)
+    verdicts = JobChoice(world.node.context, None, None, None)._search_past_refusals(judge, None)
     assert [offset for offset, _ in verdicts] == [0]
