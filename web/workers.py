@@ -9,6 +9,7 @@ import signal
 import threading
 from collections.abc import Callable
 from concurrent.futures import BrokenExecutor, Executor
+from contextlib import suppress
 from typing import Final
 
 from ..common.errors import PenstockError
@@ -29,16 +30,31 @@ async def run_conversion[*Arguments, T](size: int, convert: Callable[[*Arguments
         return convert(*arguments)
 
     is_huge = size >= HUGE_MIN_BYTES
+    # A signal that stops the server may reach the workers too, while requests are still being answered.
+    with suppress(BrokenExecutor):
+        return await _run_in_worker(is_huge, convert, *arguments)
+    try:
+        return await _run_in_worker(is_huge, convert, *arguments)
+    except BrokenExecutor as error:
+        hint = "try again, and check that the machine of `penstock web` has enough memory"
+        raise PenstockError("the process that converts large values has died", hint) from error
+
+
+async def _run_in_worker[*Arguments, T](is_huge: bool, convert: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
+    try:
+        os.getcwd()
+    except FileNotFoundError:  # An old release was deleted. No worker can start in a missing directory.
+        os.chdir("/")
+
     if is_huge not in _pools:
         _pools[is_huge] = _create_pool()
     pool = _pools[is_huge]
     try:
         return await asyncio.get_running_loop().run_in_executor(pool, convert, *arguments)
-    except BrokenExecutor as error:
+    except BrokenExecutor:
         if _pools.get(is_huge) is pool:
             del _pools[is_huge]
-        hint = "try again, and check that the machine of `penstock web` has enough memory"
-        raise PenstockError("the process that converts large values has died", hint) from error
+        raise
 
 
 async def stop_workers() -> None:

@@ -1,6 +1,7 @@
 """The `penstock web` command, which serves the web console and the HTTP API."""
 
 import errno
+import os
 import re
 import secrets
 import signal
@@ -167,6 +168,8 @@ def web(
     # Reload the certificate on SIGHUP, which Windows does not have.
     if tls_cert is not None and (context := config.ssl) is not None and hasattr(signal, "SIGHUP"):
         signal.signal(signal.SIGHUP, lambda *_: load_certificate(context, tls_cert, tls_key))
+    # Otherwise a file in the working directory could replace a standard module in the server's worker processes.
+    os.environ["PYTHONSAFEPATH"] = "1"
     uvicorn.Server(config).run(sockets=[listener])
 
 

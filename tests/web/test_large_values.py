@@ -2,6 +2,7 @@
 
 import json
 import os
+import signal
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
@@ -87,3 +88,16 @@ def test_a_worker_that_dies_is_replaced(web: TestClient) -> None:
     with pytest.raises(penstock.PenstockError, match="has died"):
         web.portal.call(workers.run_conversion, size, os._exit, 1)
     assert web.portal.call(workers.run_conversion, size, os.getpid) != os.getpid()
+
+
+def test_a_conversion_succeeds_after_a_signal_has_stopped_the_workers(web: TestClient) -> None:
+    size = workers.WORKER_MIN_BYTES
+    os.kill(web.portal.call(workers.run_conversion, size, os.getpid), signal.SIGTERM)
+    assert web.portal.call(workers.run_conversion, size, abs, -1) == 1
+
+
+def test_a_worker_starts_after_the_working_directory_was_deleted(web: TestClient, tmp_path, monkeypatch) -> None:
+    web.portal.call(workers.stop_workers)
+    monkeypatch.chdir(tmp_path)
+    tmp_path.rmdir()
+    assert web.portal.call(workers.run_conversion, workers.WORKER_MIN_BYTES, abs, -1) == 1
