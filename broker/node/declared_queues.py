@@ -55,7 +55,9 @@ class DeclaredQueues:
             return
 
         self.compared = (context.raft.term, state.protocol)
-        applied = dict(self._sections)
+        # A section that is missing in one start is no edit when it returns.
+        applied = {name: section for name, section in self.applied.items() if name in state.queues}
+        applied.update(self._sections)
         for declared in self._commands:
             queue = state.queues.get(declared.name)
             if queue is None and declared.name not in state.tables:

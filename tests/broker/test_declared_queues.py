@@ -95,6 +95,8 @@ def test_declared_queues_are_created_and_follow_edits_but_are_never_deleted():
 def test_a_restart_applies_only_the_edited_options(tmp_path):
     with PrivateDaemon(DECLARED, tmp_path) as daemon, penstock.connect(daemon.endpoint) as client:
         client.configure("orders", max_messages=7, rate="1/s")
+    with PrivateDaemon("", tmp_path) as daemon, penstock.connect(daemon.endpoint) as client:
+        client.create_queue("other")
     edited = DECLARED.replace("30/m", "5/s").replace("1h", "2h")
     with PrivateDaemon(edited, tmp_path) as daemon, penstock.connect(daemon.endpoint) as client:
         assert (client.describe("orders").max_messages, client.describe("orders").rate) == (7, (5, 1_000))
