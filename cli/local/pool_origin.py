@@ -4,6 +4,7 @@ import json
 import logging
 import os
 import tempfile
+import weakref
 from contextlib import suppress
 from typing import IO, NamedTuple
 
@@ -65,6 +66,7 @@ class ReleaseChoice:
         if directory.links:
             with suppress(OSError):  # For example, the disk is full.
                 self._ready_file = tempfile.NamedTemporaryFile(buffering=0, prefix="penstock-")  # noqa: SIM115
+                weakref.finalize(self, self._ready_file.close)
 
     @property
     def ready_path(self) -> str:
