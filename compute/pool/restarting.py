@@ -4,15 +4,16 @@ A separate process first imports the new code, which is called a *trial*. If tha
 jobs finish, and re-executes itself with exactly the code that was tried. So a further edit in the meantime cannot break
 the restart. The pool's working directory may be a symbolic link, whose *target* changes when a new release is deployed.
 
-For `pool restart`, the trial also runs the `around_worker` hooks. They may fail only because the old processes hold a
-port or a GPU. So failed hooks get a *second trial* after those processes have exited. If they fail again, the pool
-starts the old code's processes again. See docs/internals/decisions/0072-deploys.md.
+Only the restarted pool, the *successor*, runs the `around_worker` hooks. It gets a *fallback* with the old code,
+directory and environment, and executes that if it fails before it is ready.
+See docs/internals/decisions/0072-deploys.md.
 
 This module must not import anything late, because the files on the disk may belong to another release by then.
 """
 
 import json
 import logging
+import math
 import os
 import signal
 import subprocess
@@ -31,13 +32,14 @@ from ...common.system import system
 from ...common.working_directory import HANDOVER_VARIABLE, WorkingDirectory
 from ...sources.modules import Source
 from ..loading.pool_code import VARIABLE as CODE_VARIABLE
+from ..loading.pool_code import PoolCode
 from ..loading.task_module import skipped
 from ..process.startup import FATAL_WARNINGS
 from ..protocol.job_errors import describe_status
-from .clean_up import run_exit_handlers
 from .installation import INSTALL_S
 from .lazy_modules import find_syntax_error
 from .registry import TEMPORARY_VARIABLE
+from .relaunch import Launch, wrap_framework_command
 
 if TYPE_CHECKING:
     from .config import PoolConfig
@@ -50,6 +52,9 @@ _CHECK: Final = f"from {__package__}.reloading import check; check()"
 
 BROKER_WAIT_S: Final = 86_400.0  # A restarted pool waits this long for its broker, which may be upgraded meanwhile.
 IMPORT_S: Final = 600.0  # A trial import fails if it takes longer.
+# A successor fails if its processes need longer than START_S, and START_FACTOR times as long as the old code has.
+START_S: Final = 600.0
+START_FACTOR: Final = 3
 INSTALL_POLL_S: Final = 2.0
 STOP_POLL_S: Final = 0.1
 OWN_REQUEST: Final = 1  # The number of the request that a pool makes itself. Commands draw random numbers.
@@ -72,7 +77,6 @@ class _TriedCode(NamedTuple):
 
     code: bytes
     directory: WorkingDirectory
-    hook_error: str  # Why the hooks have failed, or "".
 
 
 class Restarter:
@@ -80,6 +84,7 @@ class Restarter:
 
     `config` is the configuration with what an earlier process of this pool has handed over. `queues` are the
     queues of the running code, and `routes` has the source, group and output of each of its handlers.
+    `start_limit_s` is the time within which the pool's processes must be ready.
     """
 
     def __init__(self, config: PoolConfig) -> None:
@@ -89,7 +94,15 @@ class Restarter:
         self.queues: Sequence[str] = ()
         self.routes: Sequence[tuple[str, str, str | None]] = ()
         self._ready_file: str = handover.get("ready_file", "")  # See `announce_readiness`.
-        self._is_announced = False
+        self._created_s = time.monotonic()
+        self._start_s: float | None = None  # How long the start has taken, once the pool has been ready.
+
+        # A successor has a fallback until it is ready.
+        self._fallback = Launch.read(handover["fallback"]) if "fallback" in handover else None
+        self.start_limit_s: float = handover.get("start_limit_s", math.inf)
+        # If this process is a fallback, it knows why the successor has failed, and the version of its code.
+        self._failure: str = handover.get("failure", "")
+        self._failed_version: str = handover.get("failed_version", "")
 
         if "directory" in handover:
             self._directory = WorkingDirectory.from_json(handover["directory"])
@@ -100,10 +113,9 @@ class Restarter:
 
         self._environment = _find_operator_environment()
         self._searches_here_first = sys.path[:1] == [os.getcwd()]
+        self._first_request = self.answer.number  # The request for which this process has started.
         self._supervisor: Supervisor | None = None  # None while no requests are accepted.
         self._tried: _TriedCode | None = None  # The code of the latest successful trial.
-        self._open_request = 0  # The number of a request whose answer depends on a second trial.
-        self._refusal: Answer | None = None  # The answer to give once the old code runs again.
         self._trial_lock = threading.Lock()  # `--reload` and `pool restart` take turns.
         self._trial: subprocess.Popen[bytes] | None = None  # The process of the latest trial.
         self._thread: threading.Thread | None = None  # The thread that serves the latest request.
@@ -120,16 +132,18 @@ class Restarter:
             self.request(OWN_REQUEST, on_answer)
 
     def announce_readiness(self) -> None:
-        """Tell `up` that the pool works in this release, so that `up` can return to it.
+        """Drop the fallback, and tell `up` that the pool works in this release, so that `up` can return to it.
 
-        After a failed second trial, also answer the request, now that the old code really runs again.
+        If this process is a fallback, answer the request with the error, now that the old code really runs again.
         """
-        if self._refusal is not None:
-            self.answer = self._refusal
-            self._refusal = None
-            self._open_request = 0
-        if self._ready_file and not self._is_announced:
-            self._is_announced = True
+        if self._start_s is not None:
+            return
+        self._start_s = time.monotonic() - self._created_s
+        self._fallback = None
+        self.start_limit_s = math.inf
+        if self._failure and self.answer.number == self._first_request:
+            self.answer = self._make_answer(self._first_request, self._failure)
+        if self._ready_file:
             with suppress(OSError), open(self._ready_file, "r+", encoding="utf-8") as file:
                 file.truncate()
                 json.dump(self._directory, file)
@@ -149,7 +163,7 @@ class Restarter:
         in progress, whose code may be older. The client repeats it.
         """
         supervisor = self._supervisor
-        is_trying = bool(self._open_request) or (self._thread is not None and self._thread.is_alive())
+        is_trying = self._thread is not None and self._thread.is_alive()
         if supervisor is None or supervisor.is_leaving or is_trying or number == self.answer.number:
             return
         serve = partial(self._serve_request, number, supervisor, on_answer)
@@ -161,12 +175,6 @@ class Restarter:
         error = self.try_code([])
         if error is None:  # The pool is stopping.
             return
-        if not error and self._tried is not None and self._tried.hook_error:
-            cause = self._tried.hook_error.splitlines()[-1]
-            log.info("the new hooks fail beside the old code, and are tried again once it has stopped: %s", cause)
-            self._open_request = number
-            supervisor.restart()
-            return
 
         self.answer = self._make_answer(number, error)
         if error:
@@ -175,23 +183,6 @@ class Restarter:
             log.info("the new code works: restarting once the running jobs have finished")
             supervisor.restart()
         on_answer()
-
-    @property
-    def needs_second_trial(self) -> bool:
-        return bool(self._open_request) and self._refusal is None
-
-    def run_second_trial(self, supervisor: Supervisor) -> bool:
-        """Try the code again now that the processes of `supervisor` have exited. Return whether it works."""
-        error = self._run_trial([], supervisor, is_deploy=True)
-        if not error and self._tried is not None:
-            error = self._tried.hook_error
-        answer = self._make_answer(self._open_request, error)
-        if not error:
-            self.answer = answer
-        elif not supervisor.is_stopped:
-            log.error("the new code does not work, so the old code starts again: %s", error)
-            self._refusal = answer
-        return not error
 
     def _make_answer(self, number: int, error: str) -> Answer:
         has_link = self._directory.name != self._directory.real
@@ -209,7 +200,20 @@ class Restarter:
             if supervisor is None:
                 return None
             error = self._run_trial(edited, supervisor, is_deploy=not edited)
+            if edited and not error:
+                error = self._recall_failure()
             return None if self._supervisor is None or supervisor.is_stopped else error
+
+    def _recall_failure(self) -> str:
+        """Return the successor's error if the tried code is the code that has just failed, and otherwise "".
+
+        After a fallback, `--reload` finds the same edit again. The code is refused only once, so saving it retries it.
+        """
+        assert self._tried is not None
+        failed_version, self._failed_version = self._failed_version, ""
+        if failed_version and failed_version == PoolCode.unpack(self._tried.code).version:
+            return self._failure
+        return ""
 
     def await_installation(self, supervisor: Supervisor) -> str:
         """Wait until the newly installed Penstock imports the pool's code. Return the last error, or ""."""
@@ -220,40 +224,61 @@ class Restarter:
             if not error or time.monotonic() > deadline_s:
                 return error
 
-    def execute(self, ranks: int, ends: float | None) -> NoReturn:
+    def execute(self, old_code: PoolCode, ranks: int, ends: float | None) -> NoReturn:
         """Replace this process with a pool that has the same command line and runs the tried code.
 
         `ranks` and the Unix time `ends` override the command line. Raises OSError if the new release has gone.
         """
         assert self._tried is not None
-        code = self._tried.code
-        target = self._tried.directory
         settings: dict[str, Any] = {"ranks": ranks, "timeout_s": BROKER_WAIT_S}
         if ends is not None:
             settings["ends"] = ends
-        request = self._open_request or (0 if self.answer.error else self.answer.number)
-        handover = {"config": settings, "request": request, "directory": target, "ready_file": self._ready_file}
+        handover = {"config": settings, "request": 0 if self.answer.error else self.answer.number}
+        successor = self._make_launch(self._tried.code, self._tried.directory).add_handover(**handover)
 
-        # Repeat the command line, with the paths of the interpreter and the script moved into the new release.
+        # With --reload, a user's program imports the tasks from the disk, so it cannot return to the old code.
+        if own_main.may_repeat_command():
+            # A successor that has never been ready passes on its own fallback, which is the last code that has worked.
+            fallback = self._fallback or self._make_fallback(old_code)
+            fallback = fallback.add_handover(**handover, failed_version=PoolCode.unpack(self._tried.code).version)
+            successor = successor.add_handover(fallback=fallback.share(), start_limit_s=self._choose_start_limit_s())
+        successor.execute()
+
+    @property
+    def has_fallback(self) -> bool:
+        return self._fallback is not None
+
+    def fall_back(self, error: str) -> None:
+        """Replace this process, which has failed with `error`, with the old code. Return only if that is impossible.
+
+        The old code gets no fallback, so there is no loop.
+        """
+        assert self._fallback is not None
+        log.error("the new code does not work, so the old code starts again: %s", error)
+        try:
+            self._fallback.add_handover(failure=_shorten(error)).execute()
+        except OSError as failure:
+            log.error("the old code cannot start again: %s", failure)
+
+    def _choose_start_limit_s(self) -> float:
+        if self._start_s is None and self._fallback is not None:
+            return self.start_limit_s
+        return max(START_S, START_FACTOR * (self._start_s or 0.0))
+
+    def _make_fallback(self, old_code: PoolCode) -> Launch:
+        launch = self._make_launch(old_code.pack(), self._directory)
+        if own_main.is_pool_command:
+            return launch._replace(command=wrap_framework_command(launch.command))
+        return launch
+
+    def _make_launch(self, code: bytes, target: WorkingDirectory) -> Launch:
+        """Return a launch that repeats the command line, with the interpreter and the script moved into `target`."""
         command = [self._directory.move_program(sys.executable, target), *sys.orig_argv[1:]]
         script_index = len(sys.orig_argv) - len(sys.argv)
         if script_index > 0:
             command[script_index] = self._directory.move_program(command[script_index], target)
-
-        # The new process reads the code from an inherited file descriptor.
-        with tempfile.TemporaryFile() as file:
-            file.write(code)
-            file.seek(0)
-            descriptor = os.dup(file.fileno())
-        os.set_inheritable(descriptor, True)
-        variables = {CODE_VARIABLE: str(descriptor), HANDOVER_VARIABLE: json.dumps(handover)}
-
-        run_exit_handlers()
-        os.chdir(target.real)
-        # The new program loses the handlers of signals, but goes on ignoring those that are ignored.
-        for number in FATAL_WARNINGS:
-            signal.signal(number, signal.SIG_IGN)
-        os.execve(command[0], command, self._make_environment(target) | variables)
+        handover = {"directory": target, "ready_file": self._ready_file}
+        return Launch(command, target.real, self._make_environment(target), code, handover)
 
     def _make_environment(self, target: WorkingDirectory) -> dict[str, str]:
         return self._environment | self._directory.move_variables(self._environment, target)
@@ -291,7 +316,7 @@ class Restarter:
     def _run_trial(self, edited: Sequence[str], supervisor: Supervisor, is_deploy: bool = False) -> str:
         """Import the code in a separate process, and store it if that works. Return the error, or "".
 
-        With `is_deploy`, also check the handlers and run the hooks. An error of the hooks is stored with the code.
+        With `is_deploy`, also check the outputs and the rights of the handlers.
         """
         # If the working directory is a link that now leads to another release, move all paths into that release.
         target = self._directory.follow()
@@ -300,7 +325,7 @@ class Restarter:
         fields = self.config.to_fields() | {"ranks": supervisor.ranks}
         successor = self._describe_successor(supervisor, target)
         if is_deploy:
-            successor |= {"routes": self.routes, "tries_hooks": True}
+            successor["routes"] = self.routes
         description = json.dumps(successor).encode()
         try:
             with tempfile.NamedTemporaryFile(buffering=0, dir=os.environ.get(TEMPORARY_VARIABLE)) as code_file:
@@ -313,11 +338,9 @@ class Restarter:
                 code = code_file.read()
         except OSError as failure:  # For example, the directory is missing.
             return str(failure)
-        if code in (description, b""):  # The process has not written the code.
+        if error or code in (description, b""):  # The process has not written the code.
             return error or "the import has ended the process"
-        if error and not is_deploy:
-            return error
-        self._tried = _TriedCode(code, target, hook_error=error)
+        self._tried = _TriedCode(code, target)
         return ""
 
     def _run_process(
@@ -347,7 +370,7 @@ class Restarter:
             if trial.returncode is None:
                 trial.kill()
                 trial.wait()
-                return f"the import and the hooks have not finished within {IMPORT_S:g} s"
+                return f"the import has not finished within {IMPORT_S:g} s"
             if trial.returncode == 0:
                 return ""
 
@@ -356,6 +379,15 @@ class Restarter:
             if printed and trial.returncode > 0:
                 return printed
             return f"{printed}\nthe process {describe_status(trial.returncode)}".strip()
+
+
+def _shorten(error: str) -> str:
+    """Return the start and the end of a long error. The start has the reason, and the end has the last traceback."""
+    error = error.encode(errors="replace").decode()
+    if len(error) <= ERROR_MAX:
+        return error
+    start = error.partition("\n")[0][: ERROR_MAX // 4] + "\n...\n"
+    return start + error[len(start) - ERROR_MAX :]
 
 
 def _find_operator_environment() -> dict[str, str]:

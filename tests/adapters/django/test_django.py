@@ -85,6 +85,37 @@ def test_a_restarted_pool_does_not_inherit_the_variables_that_its_old_code_has_s
     assert "is ready, with new code" in project.penstock("pool", "restart").stderr
 
 
+BROKEN_RELEASE = """
+import penstock
+
+@penstock.handler("orders")
+def bill(order):
+    pass
+
+@penstock.around_worker
+def load():
+    yield 1 / 0
+"""
+
+
+@pytest.mark.long
+def test_the_pool_returns_to_the_old_code_although_its_files_were_overwritten(project):
+    project.run(*MANAGE, "migrate")
+    tasks = project.directory / "shop" / "tasks.py"
+    working = tasks.read_text() + "\n@task\ndef added():\n    return 7\n"
+    tasks.write_text(working)
+    wait_for_log(start_pool(project, "--ranks", "1"), "ready for")
+    tasks.write_text(working.replace("return 7", "return 8") + BROKEN_RELEASE)
+    error = project.penstock("pool", "restart", code=1).stderr
+    assert "keeps running the old" in error
+    assert "ZeroDivisionError" in error
+    project.run(*MANAGE, "shell", "-c", "from shop.tasks import added; added.enqueue()")
+    assert project.client.job("default/0").result(60)["return_value"] == 7
+
+    tasks.write_text(working.replace("return 7", "return 9"))
+    assert "is ready, with new code" in project.penstock("pool", "restart").stderr
+
+
 LAST_STEPS = """
 import asyncio
 

@@ -201,25 +201,27 @@ def test_a_pool_inside_a_program_is_left_alone_and_reported(shop):
     assert log.read_text().count("ready for") == 1
 
 
-FAILING_HOOK = """
+DATABASE = """
 @penstock.around_worker
 def connect():
-    if (HOME / "connected").exists():  # The hook works only in the trial.
+    if (HOME / "down").exists():
         raise OSError("no database")
-    (HOME / "connected").touch()
     yield
 """
 
 
 @pytest.mark.long
-def test_the_command_stops_at_a_pool_that_fails_after_its_trial(shop, monkeypatch):
+def test_the_command_stops_at_a_pool_whose_old_code_fails_too(shop, monkeypatch):
     monkeypatch.setattr(pool_restart, "ABSENT_S", 1)
+    shop.release(1, more=DATABASE)
     log = shop.start()
     shop.start()
-    shop.release(2, more=FAILING_HOOK)
+    shop.release(2, more=DATABASE)
+    shop.write("down", "")
     with pytest.raises(Refused, match="has not come back"):
         pool_restart.Rollout(shop.client, 60, as_json=False).run([])
     assert (shop.pools[0].wait(60), log.read_text().count("ready for")) == (1, 1)
+    assert log.read_text().count("the old code starts again") == 1
     assert shop.submit().result(60) == 1
 
 

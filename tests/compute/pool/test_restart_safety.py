@@ -90,11 +90,10 @@ def test_a_hook_that_binds_a_port_is_deployed(shop):
     with socket.create_server(("127.0.0.1", 0)) as probe:
         hook = PORT % probe.getsockname()[1]
     shop.release(1, more=hook)
-    log = shop.start("--ranks=1")
+    shop.start("--ranks=1")
     shop.release(2, more=hook)
     shop.penstock("pool", "restart")
     assert shop.submit().result(60) == 2
-    assert "Address already in use" in log.read_text()
 
 
 @pytest.mark.long
@@ -126,6 +125,25 @@ def test_the_command_fails_and_names_the_hosts_if_the_new_code_has_not_reached_a
     error = shop.penstock("pool", "restart", code=1).stderr
     first, second = (f"{pool.code} on {pool.host}" for pool in shop.client.pools())
     assert f"the pools of prices run different code ({first}; {second})" in error
+
+
+@pytest.mark.long
+def test_a_pool_that_appears_while_the_command_runs_gets_the_new_code(shop):
+    for directory in "first", "second":
+        shop.release(1, directory)
+    shop.start(cwd="first")
+    shop.hold("long")
+    shop.release(2, "first")
+    command = shop.begin_restart("is finishing")
+    shop.start(cwd="second")
+    shop.release(2, "second")
+    shop.open("long")
+
+    assert command.wait(60) == 0
+    rows = [line.split("\t") for line in (shop.directory / "restart-0.out").read_text().splitlines()]
+    assert [int(row[2]) for row in rows] == [pool.pid for pool in shop.pools]
+    assert {pool.code for pool in shop.client.pools()} == {rows[0][4]}
+    assert shop.submit().result(60) == 2
 
 
 HANGING = """

@@ -75,8 +75,8 @@ def test_up_replaces_a_pool_after_its_directory_was_renamed(shop):
     assert run_job(shop) == "1"
 
 
-@pytest.mark.long
-def test_a_pool_keeps_running_if_it_may_not_serve_a_new_queue(shop):
+def start_with_users(shop, *grants):
+    """Start a broker with users and a pool with `pull:prices` and `grants`. Return the variables for a restart."""
     shop.write("daemon.toml", "[security]\nauth = true")
     shop.environment["XDG_CONFIG_HOME"] = str(shop.directory / "config")
     del shop.environment["PENSTOCK_ENDPOINT"]
@@ -88,9 +88,26 @@ def test_a_pool_keeps_running_if_it_may_not_serve_a_new_queue(shop):
     subprocess.run(login, env=shop.environment, input=(shop.directory / "data/admin.login").read_bytes(), check=True)
     shop.penstock("queue", "create", "prices")
     admin = {"PENSTOCK_TOKEN": shop.penstock("token", "add", "deploy", "--scope=manage:prices").stdout.strip()}
-    shop.environment["PENSTOCK_TOKEN"] = shop.penstock("token", "add", "pool", "--scope=pull:prices").stdout.strip()
+    scopes = [f"--scope={grant}" for grant in ("pull:prices", *grants)]
+    shop.environment["PENSTOCK_TOKEN"] = shop.penstock("token", "add", "pool", *scopes).stdout.strip()
     shop.pool("--tasks=prices", queue=False)
+    return admin
 
+
+@pytest.mark.long
+def test_a_pool_keeps_running_if_a_new_handler_lacks_a_right(shop):
+    admin = start_with_users(shop, "pull:orders")
+    for source, output in ("parcels", None), ("orders", "invoices"):
+        shop.release(2, more=f"@penstock.handler({source!r}, send_to={output!r})\ndef bill(order): pass")
+        error = shop.penstock("pool", "restart", "prices", code=1, **admin).stderr
+        assert f"keeps running the old: the handler bill may not use {output or source}" in error
+        assert "this token is only for pull:prices, pull:orders" in error
+    assert (shop.directory / "pool-1.log").read_text().count("ready for") == 1
+
+
+@pytest.mark.long
+def test_a_pool_keeps_running_if_it_may_not_serve_a_new_queue(shop):
+    admin = start_with_users(shop)
     for queue in "missing", "other":
         shop.release(2, more=f"@penstock.task(queue={queue!r})\ndef added(): pass")
         error = shop.penstock("pool", "restart", "prices", code=1, **admin).stderr
