@@ -196,7 +196,9 @@ def test_a_restart_survives_failovers_in_both_directions(site, leader):
     wait_until(lambda: len(site.list_ready_pools()) == 3, "all pools have reported to the new primary")
     site.submit(OLD, NEW)
     command, log = site.start("operator", PENSTOCK, "pool restart")
-    assert command.wait(LIMIT_S) == 0, log.read_text()
+    assert command.wait(LIMIT_S) == 1, log.read_text()
+    assert log.read_text().count("is ready, with the same code") == 3
+    assert "the pools of prices run different code" in log.read_text()
     codes = site.list_ready_pools()
     assert codes["last"] == old_code != codes["first"] == codes["second"]
     site.submit(NEW, OLD)
