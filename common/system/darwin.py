@@ -183,6 +183,10 @@ def kill_group_on_exit() -> None:
     _leaders.add(os.getpid())
 
 
+def volunteer_for_oom_kill() -> None:
+    """Do nothing, because macOS has no such setting."""
+
+
 def signal_parent_exit(number: int) -> bool:
     return False
 

@@ -213,6 +213,12 @@ def kill_group_on_exit() -> None:
     os.register_at_fork(after_in_child=close_copies)
 
 
+def volunteer_for_oom_kill() -> None:
+    """Make this process the first that the kernel kills when memory runs out, where that is allowed."""
+    with suppress(OSError), open("/proc/self/oom_score_adj", "w", encoding="ascii") as file:
+        file.write("1000")
+
+
 def signal_parent_exit(number: int) -> bool:
     """Have this signal sent when the parent, or one of its threads, exits. Return false if that is not possible."""
     return not _libc().prctl(_PR_SET_PDEATHSIG, number, 0, 0, 0)

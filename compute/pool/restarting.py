@@ -4,8 +4,8 @@ A separate process first imports the new code, which is called a *trial*. If tha
 jobs finish, and re-executes itself with exactly the code that was tried. So a further edit in the meantime cannot break
 the restart. The pool's working directory may be a symbolic link, whose *target* changes when a new release is deployed.
 
-Only the restarted pool, the *successor*, runs the `around_worker` hooks. It gets a *fallback* with the old code,
-directory and environment, and executes that if it fails before it is ready.
+The restarted pool, the *successor*, gets a *fallback* with the old code, directory and environment, and executes that
+if it fails before it is ready. The trial runs the `around_worker` hooks only if the fallback may not work.
 See docs/internals/decisions/0072-deploys.md.
 
 This module must not import anything late, because the files on the disk may belong to another release by then.
@@ -40,6 +40,7 @@ from .installation import INSTALL_S
 from .lazy_modules import find_syntax_error
 from .registry import TEMPORARY_VARIABLE
 from .relaunch import Launch, wrap_framework_command
+from .source_files import list_changed_inputs
 
 if TYPE_CHECKING:
     from .config import PoolConfig
@@ -55,6 +56,7 @@ IMPORT_S: Final = 600.0  # A trial import fails if it takes longer.
 # A successor fails if its processes need longer than START_S, and START_FACTOR times as long as the old code has.
 START_S: Final = 600.0
 START_FACTOR: Final = 3
+HOOKS_S: Final = 30.0  # The trial waits for hooks at least this long.
 INSTALL_POLL_S: Final = 2.0
 STOP_POLL_S: Final = 0.1
 OWN_REQUEST: Final = 1  # The number of the request that a pool makes itself. Commands draw random numbers.
@@ -326,6 +328,8 @@ class Restarter:
         successor = self._describe_successor(supervisor, target)
         if is_deploy:
             successor["routes"] = self.routes
+            successor["changed_inputs"] = list_changed_inputs(supervisor.hook_inputs_file)
+            successor["hooks_limit_s"] = max(HOOKS_S, START_FACTOR * (self._start_s or 0.0))
         description = json.dumps(successor).encode()
         try:
             with tempfile.NamedTemporaryFile(buffering=0, dir=os.environ.get(TEMPORARY_VARIABLE)) as code_file:
@@ -338,7 +342,11 @@ class Restarter:
                 code = code_file.read()
         except OSError as failure:  # For example, the directory is missing.
             return str(failure)
-        if error or code in (description, b""):  # The process has not written the code.
+        # The hooks run after the code is written. If they are killed, the old processes may have taken the memory.
+        has_code = code not in (description, b"")
+        if has_code and self._trial is not None and self._trial.returncode == -signal.SIGKILL:
+            error = ""
+        if error or not has_code:
             return error or "the import has ended the process"
         self._tried = _TriedCode(code, target)
         return ""

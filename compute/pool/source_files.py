@@ -1,11 +1,22 @@
 """Detects edits to a pool's source files. The pool itself keeps running the code that it read at startup."""
 
+import json
 import os
 from contextlib import suppress
 from pathlib import Path
 
 from ...sources.modules import Source, Sources, files_of, is_own, stamp_of
 from ..loading.pool_code import PoolCode
+
+
+def list_changed_inputs(list_file: Path) -> list[str]:
+    """Return the files that have changed since the `around_worker` hooks of the pool's processes read them."""
+    try:
+        *lines, _unfinished = list_file.read_bytes().split(b"\n")
+    except FileNotFoundError:
+        return []
+    stamps = {tuple(json.loads(line)) for line in lines}
+    return sorted({stamp[0] for stamp in stamps if stamp_of(stamp[0]) != stamp})
 
 
 class SourceFiles:

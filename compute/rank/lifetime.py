@@ -13,7 +13,7 @@ from ..process.runners import runners
 from ..process.worker_exit import PRIVATE_END_S, UNFINISHED, close_files, own_handlers, stop_idle_executors
 from ..protocol.pool_settings import END_S, PoolSettings
 from ..tasks.failure_log import FailureLog
-from ..tasks.hooks import Hooks
+from ..tasks.hooks import Hooks, registered
 from ..tasks.saved_values import JobOrigin
 from .calling import Calling
 from .shown_logs import show_records
@@ -29,7 +29,13 @@ def start_calling(settings: PoolSettings, origin: JobOrigin) -> Calling:
     garbage.clears_frames = True
     origin.saves_output = settings.logs_prints
     calling = Calling(origin, Hooks(), FailureLog() if settings.logs_prints else None)
-    adopt(calling, settings)
+    if any(hook.is_worker_hook for hook in registered):
+        from .hook_inputs import record_inputs  # Most pools have no such hooks.
+
+        with record_inputs(settings.hook_inputs_file):
+            adopt(calling, settings)
+    else:
+        adopt(calling, settings)
     return calling
 
 

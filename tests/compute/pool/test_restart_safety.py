@@ -85,6 +85,65 @@ def test_a_model_that_fits_only_once_is_deployed_and_the_old_one_returns_if_the_
     assert shop.submit().result(60) == 2
 
 
+WEIGHTS = """
+import fcntl, json, signal, socket
+
+@penstock.around_worker
+def load():
+    global weights
+    weights = json.loads((HOME / "weights").read_text())
+    with (HOME / "memory").open("w") as memory:
+        try:
+            fcntl.flock(memory, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except OSError:
+            %s
+        yield
+
+@penstock.task(queue="prices", name="weigh")
+def weigh():
+    return weights
+"""
+IMPATIENT = """
+import penstock.compute.pool.restarting as restarting
+restarting.HOOKS_S, restarting.START_FACTOR = 2, 0
+"""
+
+
+@pytest.mark.parametrize(
+    "when_taken",
+    [
+        "pass",
+        pytest.param("raise", marks=pytest.mark.long),
+        pytest.param("raise RuntimeError('CUDA out of memory') from None", marks=pytest.mark.long),
+        pytest.param("os.kill(os.getpid(), signal.SIGKILL)", marks=pytest.mark.long),
+        pytest.param("fcntl.flock(memory, fcntl.LOCK_EX)", marks=pytest.mark.long),
+    ],
+)
+def test_a_model_is_replaced_in_place_only_by_one_that_loads(shop, when_taken):
+    shop.write("weights", "1")
+    shop.release(1, more=WEIGHTS % when_taken + IMPATIENT)
+    shop.start("--ranks=1")
+
+    shop.write("weights", "[2, ")
+    error = shop.penstock("pool", "restart", code=1).stderr
+    assert "JSONDecodeError" in error
+    assert f"{shop.directory}/weights has changed" in error
+    assert shop.submit("weigh").result(60) == 1
+
+    shop.write("weights", "[2, 3]")
+    shop.penstock("pool", "restart")
+    assert shop.submit("weigh").result(60) == [2, 3]
+
+
+@pytest.mark.long
+def test_two_applications_may_have_modules_of_the_same_name(shop):
+    shop.release(1, "first")
+    shop.start(cwd="first")
+    shop.write("second/prices.py", "import penstock\n\n@penstock.task(queue='other')\ndef other():\n    pass\n")
+    shop.start(cwd="second")
+    assert "different code" not in shop.penstock("pool", "restart").stderr
+
+
 @pytest.mark.long
 def test_a_hook_that_binds_a_port_is_deployed(shop):
     with socket.create_server(("127.0.0.1", 0)) as probe:
