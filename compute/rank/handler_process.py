@@ -5,6 +5,7 @@ those whose calls have exceeded their time limit.
 """
 
 import faulthandler
+import gc
 import logging
 import os
 import signal
@@ -72,6 +73,7 @@ def main(stream: int, parent: int, source: str, group: str, lease: str, slots_fi
     signals.service = service = HandlerService(handler, reporter, slots, tuple(settings.daemon_endpoints), lease)
     tracing = tracing_of_pool()
     calling = start_calling(settings, settings.origin(tracing))
+    gc.freeze()  # Collections need not walk through the modules and models again and again.
 
     exit_code = 0
     try:

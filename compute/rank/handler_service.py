@@ -103,8 +103,10 @@ class HandlerService:
                 hooks.context.run(self._consume, client)
 
     def _follow_options(self, client: Client, has_ended: threading.Event) -> None:
-        """Keep the label up to date, so that logging a failure never waits for the broker."""
+        """Keep the label up to date, so that logging a failure never waits for the broker. Also time sample calls."""
         while not has_ended.wait(OPTIONS_INTERVAL_S):
+            for guard in self._guards:
+                guard.is_timed = True
             try:
                 self._label.max_failures = client.describe(self._handler.source).max_failures
             except PenstockError as error:  # The consumer reports a broker or a source that is gone.
