@@ -2,6 +2,7 @@
 
 import os
 from contextlib import closing
+from itertools import accumulate
 from selectors import DefaultSelector
 from types import SimpleNamespace
 
@@ -9,6 +10,7 @@ import pytest
 from kit.waiting import wait_until
 
 import penstock
+from penstock.client.messages.delivery import Delivery
 from penstock.compute.pool import handler_processes
 from penstock.compute.pool.handler_processes import HandlerProcesses
 from penstock.compute.protocol import handler_slots
@@ -65,13 +67,34 @@ def test_other_handlers_go_on_while_a_restart_waits_for_a_slow_one(tmp_path, mon
         selector.close()
 
 
+def make_delivery(ranges):
+    delivery = object.__new__(Delivery)
+    delivery.ranges = ranges
+    delivery.starts = [*accumulate((count for _, count, *_ in ranges[:-1]), initial=0)]
+    return delivery
+
+
+def test_a_slot_shows_the_offset_of_each_message_also_when_quick_calls_are_not_timed(monkeypatch):
+    monkeypatch.setattr(handler_calls, "monotonic", lambda: 1.0)
+    slot = [0.0] * handler_slots.SLOT_LENGTH
+    guard = SlotGuard(penstock.handler("parcels")(lambda event: None), slot)
+    offsets = []
+    for delivery in make_delivery([(5, 2, 1, 0, 0), (9, 1, 1, 0, 0)]), make_delivery([(1, 3, 1, 0, 0)]):
+        for index in range(3):
+            guard.begin(SimpleNamespace(_delivery=delivery, _index=index))
+            offsets.append(slot[handler_slots.OFFSET])
+            guard.end(None)
+            assert (slot[handler_slots.STARTED], guard.is_timed) == (0, False)
+    assert offsets == [5, 6, 9, 1, 2, 3]
+
+
 @pytest.mark.parametrize(
     ("running_s", "usual_s", "limit", "is_named"),
     [(70, 1, None, True), (50, 1, None, False), (70, 30, None, False), (400, 30, None, True), (70, 1, "1h", False)],
 )
 def test_a_call_is_named_if_it_takes_far_longer_than_usual(monkeypatch, running_s, usual_s, limit, is_named):
     handler = penstock.handler("parcels", time_limit=limit)(lambda event: None)
-    delivery = SimpleNamespace(ranges=[(6, 2, 1, 0, 0)])
+    delivery = make_delivery([(2, 1, 1, 0, 0), (7, 1, 1, 0, 0)])
     with (
         DefaultSelector() as selector,
         closing(HandlerProcesses((handler,), selector, dict, (1, 2), 1000)) as processes,
