@@ -187,9 +187,10 @@ def result(
     The file starts with a byte order mark for Excel, and has lists and nested dictionaries as JSON. Read the JSON of a
     data frame with pandas.DataFrame.from_dict(value, orient="tight").
 
-    A string that a spreadsheet would take for a number, a date or a formula starts with an apostrophe. Long
-    cells are whole, although Excel shows only 32,767 characters. --parquet writes the same columns with their exact
-    values and types.
+    A string that a spreadsheet would take for a number, a date or a formula starts with an apostrophe. Some
+    spreadsheets split cells at semicolons, tabs or line breaks, so a formula after those gets an apostrophe too: a;=3+3
+    becomes 'a;'=3+3. Long cells are whole, although Excel shows only 32,767 characters. --parquet writes the same
+    columns with their exact values and types.
 
     In a CSV file, bytes are in Base64, and None, an empty string and an empty dictionary give an empty cell. The calls
     of an executor get further columns for parameters and results that are numbers or strings of up to 1,000 characters.

@@ -3,6 +3,9 @@
 Spreadsheets treat a string as a formula, number or date if it looks like one: "=1+1", "007", "1-2" or "MAR/17". Such a
 string is prefixed with an apostrophe, which marks it as text. A byte order mark at the start of the file declares
 UTF-8.
+
+In many countries, a spreadsheet splits lines at semicolons or tabs. It then ignores the quotation marks around a cell,
+so a part of the cell can start a new cell or row, as in "a;=3+3". A possible formula there gets an apostrophe too.
 """
 
 import codecs
@@ -28,6 +31,12 @@ MISREAD: Final = re.compile(
     rf"|\d++[-/. ]*+{MONTH}[-/. ]*+\d*+|{MONTH}[-/. ]*+\d++)\s*+",
     re.IGNORECASE | re.DOTALL,
 )
+_SEPARATOR: Final = r"[;\t\r\n]"
+_FORMULA: Final = r"""(?:["']|[^\S\t\r\n])*+[=+\-@]"""
+# A signed number, or a rule such as "-----" at the end of a line, starts like a formula but computes nothing.
+_NO_FORMULA: Final = r" *+(?:[+-]\d[\d.,]*+(?:[eE][+-]?\d++)?(?:[\r\n]|\Z|[;\t][+-]?\d)|[=+-]++[\r\n])"
+BEFORE_FORMULA: Final = re.compile(rf"{_SEPARATOR}(?={_FORMULA})(?!{_NO_FORMULA})")
+INNER_APOSTROPHE: Final = re.compile(rf"(?<={_SEPARATOR})'(?={_FORMULA})")
 # Releases before 0.11.0 cut long cells, and ended them in this way.
 CUT_SUFFIX: Final = re.compile(r"\.\.\. \d+ characters left out\Z")
 _ROW: Final = struct.Struct("<6Q")  # The numbers of cells and of bytes in the three parts of a row.
@@ -40,14 +49,22 @@ class Text(str):
 
 
 def strip_apostrophe(text: str) -> str | None:
-    """Return the string that `_convert_cell` has prefixed with an apostrophe to give `text`, or else None."""
-    return text[1:] if text[:1] == "'" and MISREAD.fullmatch(text, 1) else None
+    """Return the string that `_convert_cell` has marked with apostrophes to give `text`, or else None."""
+    if text[:1] != "'":
+        return None
+    original = INNER_APOSTROPHE.sub("", text[1:])
+    return original if _is_misread(original) else None
+
+
+def _is_misread(text: str) -> bool:
+    """Return whether a spreadsheet could take a string, or a part of it, for something other than text."""
+    return bool(MISREAD.fullmatch(text) or BEFORE_FORMULA.search(text))
 
 
 def _convert_cell(value: Any, warnings: set[str]) -> str | int | float:
     """Return the contents of the cell for `value`.
 
-    Numbers that a spreadsheet can hold exactly stay numbers. Other values become strings, with a leading apostrophe if
+    Numbers that a spreadsheet can hold exactly stay numbers. Other values become strings, with apostrophes if
     a spreadsheet would misread them. Any warnings are added to `warnings`.
     """
     if value is None:
@@ -61,10 +78,18 @@ def _convert_cell(value: Any, warnings: set[str]) -> str | int | float:
     if isinstance(value, float) or (isinstance(value, int) and abs(value) < EXACT_MAX):
         return value
 
-    text = value if isinstance(value, str) else json.dumps(value, ensure_ascii=False)
+    if isinstance(value, str):
+        text = value
+    else:
+        # The only separators in JSON are semicolons within strings. An escape hides them, and keeps the value exact.
+        text = BEFORE_FORMULA.sub(r"\\u003b", json.dumps(value, ensure_ascii=False))
+
     if len(text) > CELL_MAX:
         warnings.add(LONG_CELLS)
-    return f"'{text}" if MISREAD.fullmatch(text) else text
+    if not _is_misread(text):
+        return text
+    # The leading apostrophe also tells `strip_apostrophe` that the inner ones are not part of the value.
+    return "'" + BEFORE_FORMULA.sub(r"\g<0>'", text)
 
 
 class LateName(str):
@@ -136,13 +161,14 @@ class Spreadsheet:
     def _format_line(self, values: Iterable[Any]) -> bytes:
         """Convert values to cells, and return them as one line of CSV without a line ending.
 
-        Also updates `warnings`. The quoting follows the `csv` module, which is several times slower
-        because it examines each character.
+        Also updates `warnings`. The `csv` module is several times slower, because it examines each character. Cells
+        with semicolons or tabs are quoted too, for spreadsheets that split at those as well as at commas.
         """
         texts = []
         for value in values:
             text = str(_convert_cell(value, self.warnings))
-            if "," in text or '"' in text or "\n" in text or "\r" in text or text != text.strip():
+            has_separator = "," in text or ";" in text or "\t" in text or "\n" in text or "\r" in text
+            if has_separator or '"' in text or text != text.strip():
                 text = '"' + text.replace('"', '""') + '"'
             texts.append(text)
         return ",".join(texts).encode(errors="backslashreplace")  # File names may not be valid UTF-8.

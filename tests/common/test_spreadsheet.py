@@ -1,12 +1,15 @@
 """Tables for spreadsheets: texts stay texts, and numbers numbers."""
 
 import csv
+import io
+import itertools
+import json
 import math
 from typing import Any
 
 import pytest
 
-from penstock.common.spreadsheets.csv_writer import LONG_CELLS, Spreadsheet, _convert_cell
+from penstock.common.spreadsheets.csv_writer import LONG_CELLS, Spreadsheet, _convert_cell, strip_apostrophe
 from penstock.common.text.json_values import jsonable
 from penstock.protocol.job_status import kind_of_error
 
@@ -42,6 +45,33 @@ def test_values_are_shown_as_a_spreadsheet_reads_them(value: Any, shown: Any) ->
     assert to_cell(value) == shown
 
 
+@pytest.mark.parametrize("delimiter", ",;\t")
+@pytest.mark.parametrize(
+    "text", ["a;=3+3", "a\t+3+3", "a; @SUM(1)", 'a;"=3+3', "a\n=3+3", "a\r-3+3", "a;b;-2*3;=1", "=1;=2", "a;-\tb"]
+)
+def test_no_part_of_a_cell_becomes_a_formula_wherever_a_spreadsheet_splits(text: str, delimiter: str) -> None:
+    with Spreadsheet() as sheet:
+        sheet.add({"first": text, text: text, "list": [text]})
+        content = b"".join(sheet.lines()).decode("utf-8-sig")
+    cells = [cell for row in csv.reader(io.StringIO(content, newline=""), delimiter=delimiter) for cell in row]
+    assert [cell for cell in cells if cell.lstrip(' "').startswith(tuple("=+-@"))] == []
+    assert json.loads([*csv.reader(io.StringIO(content, newline=""))][1][2]) == [text]
+
+
+@pytest.mark.parametrize("text", ["a;b", "x\t-2.5\t-1e-3\n-4", "title\n-----\nbody", "it;'s", "a;"])
+def test_separators_without_a_formula_are_only_quoted(text: str) -> None:
+    with Spreadsheet() as sheet:
+        sheet.add({"text": text})
+        assert [*sheet.lines()][1].decode() == f'"{text}"\r\n'
+
+
+def test_every_marked_string_is_restored_exactly() -> None:
+    for characters in itertools.product("a;\n'=-2", repeat=5):
+        text = "".join(characters)
+        cell = str(to_cell(text))
+        assert (strip_apostrophe(cell) or cell) == text
+
+
 def test_a_long_text_is_written_whole() -> None:
     with Spreadsheet() as sheet:
         sheet.add({"text": "x" * 100_000})
@@ -68,6 +98,7 @@ def test_rows_without_ordinary_columns_stay_under_their_header():
 def test_a_long_line_of_numbers_is_examined_in_linear_time() -> None:
     text = "0.5 " * 7_000 + "done"  # A pattern that backtracks would take hours, and the test would be stopped.
     assert to_cell(text) == text
+    assert str(to_cell("a" + "\n" * 50_000 + " " * 50_000 + "b")).startswith("a")
     assert kind_of_error("x" * 1_000_000).startswith("xxx")
 
 
