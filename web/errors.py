@@ -7,6 +7,7 @@ from typing import Any, Final
 
 from ..common import errors
 from ..common.errors import InvalidArgument, PenstockError
+from ..protocol.hint_wording import reword_error
 
 PROBLEM: Final = "application/problem+json"
 RETRY_AFTER_S: Final = 1
@@ -67,7 +68,8 @@ class Problem:
     @classmethod
     def of(cls, error: PenstockError) -> Problem:
         status = next((STATUSES[kind] for kind in type(error).__mro__ if kind in STATUSES), 500)
-        return cls(status, error.code, error.message, error.hint, error.retryable)
+        message, hint = reword_error(error, "http")
+        return cls(status, error.code, message, hint, error.retryable)
 
     @classmethod
     def of_status(cls, status: int, detail: str) -> Problem:

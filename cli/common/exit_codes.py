@@ -110,7 +110,10 @@ def _describe_error(error: Exception) -> dict[str, Any]:
     """
     body: dict[str, Any] = {"code": type(error).__name__, "message": str(error), "hint": "", "retryable": False}
     if isinstance(error, PenstockError):
-        body |= {"code": error.code, "message": error.message, "hint": error.hint, "retryable": error.retryable}
+        from ...protocol.hint_wording import reword_error  # Only errors need this table.
+
+        message, hint = reword_error(error, "command_line")
+        body |= {"code": error.code, "message": message, "hint": hint, "retryable": error.retryable}
     elif isinstance(error, OSError) and error.strerror:
         body["message"] = f"{error.strerror}: {error.filename}" if error.filename else error.strerror
     if isinstance(error, errors.JobFailed):

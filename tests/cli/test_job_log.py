@@ -97,3 +97,9 @@ def test_a_log_is_followed_until_the_job_has_ended(shell: Any, client: Client, c
         message.complete(1).wait()
         assert follower.stdout.read() == "two\n"
     assert follower.returncode == 0
+
+
+def test_the_log_of_a_range_names_the_command_that_reads_the_range(here: Any, queue: str) -> None:
+    done = here("job", "log", f"{queue}/0-1")
+    assert done.returncode == 2
+    assert f"`penstock job result {queue}/0-1`" in done.stderr
