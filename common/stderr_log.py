@@ -26,7 +26,10 @@ class _Formatter(logging.Formatter):
     """A formatter that escapes untrusted text, such as job errors, so it cannot control a terminal or forge lines."""
 
     def formatMessage(self, record: logging.LogRecord) -> str:  # This overrides a method of `logging.Formatter`.
-        return visible(super().formatMessage(record)).replace("\n", "\n    ")
+        return super().formatMessage(record).replace("\n", "\n    ")
+
+    def format(self, record: logging.LogRecord) -> str:
+        return visible(super().format(record))  # This includes the traceback, which has the exception's message.
 
 
 class BackgroundHandler(logging.Handler):

@@ -4,6 +4,8 @@ import logging
 import sys
 from functools import lru_cache
 
+from .errors import visible
+
 log = logging.getLogger("penstock")
 
 
@@ -14,7 +16,7 @@ def warn_once(message: str) -> None:
 
 def warn(message: str) -> None:
     """Log a warning that the user must see."""
-    log.warning("%s", message)
+    log.warning("%s", visible(message))
     print_if_hidden(log, logging.WARNING, message)
 
 
@@ -35,4 +37,4 @@ def print_if_hidden(logger: logging.Logger, level: int, message: str) -> None:
     )
     is_shown = logger.isEnabledFor(level) and any(handler.level <= level for handler in visible_handlers)
     if not is_shown and sys.stderr is not None:
-        sys.stderr.write(f"penstock: {message}\n")
+        sys.stderr.write(f"penstock: {visible(message)}\n")

@@ -6,8 +6,8 @@ prints messages for the user on stderr. On a terminal, values whose names end in
 
 Much of the output comes from other users: names, errors and log lines. Control characters in it could change a
 terminal's title, clear its screen or reverse its text. So all output is escaped by `visible`, even in a pipe, since
-pipes often end at a terminal. Only message bodies (`print_body`) and the output of commands (`job run`) reach a pipe
-unchanged.
+pipes often end at a terminal. Only message bodies (`print_body`), files (`print_text` and `binary_stdout`) and the
+output of commands (`job run`) reach a pipe unchanged. Tables are printed through `make_console`, which reads no markup.
 """
 
 __lazy_modules__ = ["json", "penstock.common.units"]
@@ -20,7 +20,7 @@ import sys
 import time
 from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, BinaryIO, Final, cast
 
 import click
 
@@ -104,7 +104,27 @@ def print_body(body: bytes) -> None:
 
 def print_text(text: str) -> None:
     """Print text without adding a newline. A terminal gets no control characters."""
-    click.echo(visible(text) if sys.stdout.isatty() else text, nl=False)
+    # Without `color`, click would remove escape sequences from the text for a pipe.
+    click.echo(visible(text) if sys.stdout.isatty() else text, nl=False, color=True)
+
+
+def binary_stdout() -> BinaryIO:
+    """Return a stream for printing the contents of a file. A pipe gets the exact bytes, and a terminal gets text."""
+    return cast(BinaryIO, _TerminalWriter()) if sys.stdout.isatty() else sys.stdout.buffer
+
+
+class _TerminalWriter(io.RawIOBase):
+    """A binary stream that prints UTF-8 on stdout, with its control characters escaped."""
+
+    def __init__(self) -> None:
+        self._decoder = codecs.getincrementaldecoder("utf-8-sig")("backslashreplace")
+
+    def writable(self) -> bool:
+        return True
+
+    def write(self, data: Any) -> int:
+        print_text(self._decoder.decode(bytes(data)).replace("\r\n", "\n"))
+        return len(data)
 
 
 def print_note(line: str) -> None:
@@ -233,10 +253,11 @@ def _format_title(name: str, names: Container[str]) -> str:
 
 def make_progress_bar() -> Progress:
     """Return a progress bar on stderr. It prints nothing if stderr is not a terminal."""
-    from rich.console import Console
     from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn
 
-    console = Console(stderr=True)
+    from ...client.display.console import make_console
+
+    console = make_console(stderr=True)
     return Progress(
         # Markup is off because the description may contain text from a job.
         TextColumn("{task.description}", markup=False),
@@ -285,17 +306,18 @@ def _print_table(items: Iterable[Row], columns: Sequence[str], title: str, spare
     If `spare` is None, all columns are shown. Otherwise the table is fitted to the terminal: first the empty columns
     and then the columns in `spare` are dropped as far as necessary, and long cells are wrapped.
     """
-    from rich.console import Console
     from rich.table import Table
     from rich.text import Text
 
-    console = Console()
-    table = Table(title=title or None, title_justify="left", box=None, padding=(0, 2, 0, 0), pad_edge=False)
+    from ...client.display.console import make_console
+
+    console = make_console()
+    table = Table(title=visible(title) or None, title_justify="left", box=None, padding=(0, 2, 0, 0), pad_edge=False)
     cells = _format_columns(items, columns, console.width)
     widths = _fit_columns(cells, spare, console.width)
 
     for name in widths:  # The first column stays on one line, because people copy ids from it.
-        table.add_column(_format_title(name, columns), no_wrap=spare is None or name == columns[0], overflow="fold")
+        table.add_column(_format_header(name, columns), no_wrap=spare is None or name == columns[0], overflow="fold")
     for row in zip(*(cells[name] for name in widths), strict=True):
         table.add_row(*row)
 
@@ -307,6 +329,13 @@ def _print_table(items: Iterable[Row], columns: Sequence[str], title: str, spare
         line = Text.assemble(*((segment.text, segment.style or "") for segment in segments))
         line.rstrip()  # A terminal would wrap trailing spaces into an empty line.
         console.print(line, soft_wrap=True)
+
+
+def _format_header(name: str, names: Container[str]) -> Text:
+    """Return the header of a table's column. Its name may be a key of a user's dictionary."""
+    from rich.text import Text
+
+    return Text(visible(format_cell(_format_title(name, names))))
 
 
 def _format_columns(items: Iterable[Row], columns: Sequence[str], terminal_width: int) -> dict[str, list[Text]]:
@@ -330,7 +359,7 @@ def _fit_columns(cells: Mapping[str, list[Text]], spare: Sequence[str] | None, t
     Unless `spare` is None, drop first the empty columns and then those in `spare` while the table is too wide.
     """
     widths = {
-        name: max([len(_format_title(name, cells)), *(text.cell_len for text in texts)])
+        name: max([_format_header(name, cells).cell_len, *(text.cell_len for text in texts)])
         for name, texts in cells.items()
     }
     if spare is None:

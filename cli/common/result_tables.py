@@ -74,8 +74,8 @@ def _check_target(target: str) -> None:
 def _write_lines(lines: Iterable[bytes], target: str) -> None:
     """Write `lines` to the file `target`, or to stdout for "-". Raise InvalidArgument if the file cannot be written."""
     if target == STDOUT:
-        sys.stdout.buffer.writelines(lines)
-        sys.stdout.buffer.flush()
+        output.binary_stdout().writelines(lines)
+        sys.stdout.flush()
         return
     try:
         with open(target, "wb") as file:

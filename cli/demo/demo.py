@@ -203,10 +203,11 @@ def _print_verdict(verdict: Verdict, seconds: float) -> None:
 @contextmanager
 def _open_live_table(as_json: bool) -> Iterator[Show | None]:
     """Yield a function that redraws a live table on stderr, or None with --json or if stderr is not a terminal."""
-    from rich.console import Console
     from rich.live import Live
 
-    console = Console(stderr=True)
+    from ...client.display.console import make_console
+
+    console = make_console(stderr=True)
     if as_json or not console.is_terminal:
         yield None
         return

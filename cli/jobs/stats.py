@@ -104,7 +104,7 @@ def timeline(options: Options, id: str, out: str) -> None:
     page = study_file(study, chart.data(study)).encode(errors="replace")
 
     if out == "-":
-        sys.stdout.buffer.write(page)
+        output.binary_stdout().write(page)
         return
 
     try:

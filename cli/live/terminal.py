@@ -16,10 +16,11 @@ from contextlib import suppress
 from types import FrameType, TracebackType
 from typing import Final, Self
 
-from rich.console import Console, Group
+from rich.console import Group
 from rich.live import Live
 from rich.text import Text
 
+from ...client.display.console import make_console
 from .view import BACKSPACE, ENTER, ESCAPE
 
 EXIT_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM)
@@ -52,7 +53,7 @@ class Terminal:
 
     def __init__(self) -> None:
         self.exit_signal: int | None = None
-        self._console = Console()
+        self._console = make_console()
         self._live: Live | None = None
         self._input_fd = sys.stdin.fileno() if sys.stdin.isatty() else None
         # The terminal's original settings, which are restored when the screen is left.

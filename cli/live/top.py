@@ -79,10 +79,10 @@ def top(options: Options, interval: float, sort: str, pattern: str, tab: str, on
 
 
 def _has_screen() -> bool:
-    from rich.console import Console
+    from ...client.display.console import make_console
 
     has_keys = find_spec("termios") is not None  # Windows has no termios.
-    return has_keys and sys.stdout.isatty() and not Console().is_dumb_terminal
+    return has_keys and sys.stdout.isatty() and not make_console().is_dumb_terminal
 
 
 # -- without a screen --------------------------------------------------------------------------------------------------
@@ -105,9 +105,9 @@ def _print_once(client: Client, view: View, interval_s: float) -> None:
         output.print_rows((sample.queues[name]._asdict() for name in view.order), COLUMNS, as_json=False)
         return
 
-    from rich.console import Console
+    from ...client.display.console import make_console
 
-    console = Console()
+    console = make_console()
     # Choose a height at which all rows fit. The last line, which lists the keys, is not printed.
     pool_lines = sum(2 + pool.ranks + len(pool.handlers) for pool in sample.pools or ())
     height = 20 + len(view.order) + len(sample.clients or ()) + pool_lines

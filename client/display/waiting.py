@@ -125,13 +125,14 @@ def shown(client: Any, arrays: Sequence[Any], name: str) -> Iterator[Waiting]:
     if not sys.stderr.isatty():
         yield waiting
         return
-    from rich.console import Console, Group
+    from rich.console import Group
     from rich.live import Live
 
     from ..types.job_ids import parse_array_id, parse_id
+    from .console import make_console
     from .running import list_running_jobs
 
-    console = Console(stderr=True)
+    console = make_console(stderr=True)
     stopping = threading.Event()
 
     # Collect the offsets of the awaited jobs for each queue, to recognize them among all running jobs.
@@ -188,10 +189,12 @@ def show_progress_in_python(name: str, total: int) -> Iterator[Waiting]:
         cell = sys.modules["IPython"].display.display({"text/plain": format_line()}, raw=True, display_id=True)
         show, pause_s = lambda: cell.update({"text/plain": format_line()}, raw=True), POLL_INTERVAL_S / 2
     elif sys.stderr is not None and sys.stderr.isatty():
-        from rich.console import Console, Group
+        from rich.console import Group
         from rich.live import Live
 
-        console = Console(stderr=True)
+        from .console import make_console
+
+        console = make_console(stderr=True)
         with Live(
             console=console,
             get_renderable=lambda: Group(*waiting.lines(console.width, time.time())),

@@ -2,18 +2,23 @@
 
 import io
 import json
+import logging
 import os
 import re
 import subprocess
 import sys
+from pathlib import Path
 from typing import Any
 
 import pytest
 
+import penstock
 from penstock import task
 from penstock.cli.common import output
 from penstock.cli.local.processes import PENSTOCK
 from penstock.cli.main import run
+from penstock.client.display.console import make_console
+from penstock.common.stderr_log import line_formatter
 
 
 class Terminal(io.StringIO):
@@ -53,6 +58,51 @@ def test_an_explanation_is_shown_as_a_whole(monkeypatch: pytest.MonkeyPatch) -> 
 
 EVIL = "a\x1b]0;title\x07 \x9b2J \u202edesrever\u2069\ttab"
 SHOWN = "a\\u001b]0;title\\u0007 \\u009b2J \\u202edesrever\\u2069\ttab"
+
+
+@pytest.mark.parametrize("text", ["mass [kg]", "rate [/s]", "[link=x]y", "a:smile:b", "a\\[b]", "重さ重さ", EVIL])
+def test_titles_headers_and_cells_are_shown_as_text(monkeypatch: pytest.MonkeyPatch, text: str) -> None:
+    monkeypatch.setattr(sys, "stdout", terminal := Terminal())
+    monkeypatch.setenv("TERM", "dumb")
+    output.print_section(text, [{text: 1, "value": text}], [text, "value"])
+    expected = (SHOWN if text == EVIL else text).split()
+    assert terminal.getvalue().split() == [*expected, *expected, "value", "1", *expected]
+
+
+def test_an_unfinished_line_above_a_live_display_is_shown_as_text(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sys, "stderr", terminal := Terminal())
+    monkeypatch.setenv("TERM", "xterm")
+    with output.make_progress_bar():
+        sys.stderr.write("rate [/s] :smile:")
+        sys.stderr.flush()
+    assert "rate [/s] :smile:" in terminal.getvalue()
+
+
+def test_only_one_function_creates_consoles() -> None:
+    root = Path(penstock.__file__).parent
+    sources = [path for name in ("cli", "client", "executor") for path in (root / name).rglob("*.py")]
+    creators = [path.name for path in sources if re.search(r"\bConsole\(", path.read_text())]
+    assert creators == [Path(make_console.__code__.co_filename).name]
+
+
+def test_a_printed_file_is_exact_in_a_pipe_and_escaped_on_a_terminal(
+    monkeypatch: pytest.MonkeyPatch, capfdbinary: pytest.CaptureFixture[bytes]
+) -> None:
+    data = f"\ufeff{EVIL}\r\n".encode()
+    output.print_text("\x1b[31m")
+    output.binary_stdout().writelines([data])
+    sys.stdout.flush()
+    assert capfdbinary.readouterr().out == b"\x1b[31m" + data
+
+    with monkeypatch.context() as patched:
+        patched.setattr(sys, "stdout", terminal := Terminal())
+        output.binary_stdout().writelines([data[:1], data[1:]])
+    assert terminal.getvalue() == f"{SHOWN}\n"
+
+
+def test_the_exception_in_a_log_line_is_escaped() -> None:
+    record = logging.makeLogRecord({"msg": "failed", "exc_info": (ValueError, ValueError(EVIL), None)})
+    assert line_formatter("").format(record).endswith(f"ValueError: {SHOWN}")
 
 
 @pytest.mark.parametrize("kind", [Terminal, io.StringIO])
