@@ -20,6 +20,7 @@ from uuid import UUID
 from ...common.errors import InvalidArgument, shown
 from ...common.spreadsheets.csv_rows import Padded
 from ...common.spreadsheets.csv_writer import Text, strip_apostrophe
+from ...common.spreadsheets.dates import FORMATS, choose_date_format, parse_date
 from ...common.spreadsheets.numerals import COMMA, OTHER_MARK, Number, guess_decimal_mark, normalize_number
 from ...common.spreadsheets.table_file import Cell, TableFile
 from ...protocol.digits import WrittenFloat, parse_float
@@ -33,8 +34,7 @@ JSON_OR_TEXT: Final = "json or text"  # The kind of a column of durations or tim
 LABEL: Final = "label"  # The kind of a column that is only shown with the results.
 WORD: Final = "word"  # The kind of a column whose cells are words of a command, and labels too.
 MISSING: Final = object()
-NA: Final = "NA"  # R writes a missing value like this.
-MISSING_MARKERS: Final = ("n/a", "#n/a", "<na>", "na", "null")  # Other programs' missing values, which are not skipped.
+MISSING_MARKERS: Final = frozenset(("n/a", "#n/a", "<na>", "na", "null"))  # In lower case.
 LONG_INTEGER_DIGITS: Final = 19  # An integer with this many digits could be a serial number or a seed.
 NUMBER_LENGTH_MAX: Final = 400  # A longer cell is not a number.
 LONG_TEXT_TRAITS: Final = ("untyped", "word")
@@ -54,10 +54,10 @@ NOT_FINITE: Final = re.compile(r"[+-]?inf(inity)?|nan", re.IGNORECASE)
 CODE: Final = re.compile(r"0\d+|\+\d{7,}")
 # Excel and pandas save a long integer like this, without its last digits.
 ROUNDED: Final = re.compile(r"-?\d\.(\d{3,5}E\+[1-9]\d|\d{12,}[eE]\+(1[6-9]|[2-9]\d))")
-DAY_FIRST: Final = re.compile(r"(\d\d?)\.(\d\d?)\.(\d{4})")
 EXAMPLES: Final = {
     "int": "an integer with all its digits", "float": "a number", "bool": "true or false",
-    "date": "a date such as 2026-03-01", "datetime": "a time such as 2026-03-01 14:30",
+    "date": "a date such as 2026-03-01, name its format as in --date-format '%m/%d/%y'",
+    "datetime": "a time such as 2026-03-01 14:30, name its format as in --date-format '%m/%d/%y %H:%M'",
 }  # fmt: skip
 
 
@@ -101,7 +101,7 @@ def _find_traits(text: str) -> tuple[str, ...]:
 
     - "number", "flag" (a boolean), "not finite", "code" (see CODE), "NA" or "word" (anything else) classifies the cell.
     - "untyped": the file does not store the cell as text.
-    - "gap": a word that may mean a missing value. "guarded": a word with the apostrophe that an export puts before it.
+    - "guarded": a word with the apostrophe that an export puts before it.
     - "mark ...": the decimal separator that a number suggests. "comma": the number has a comma.
     - "long" and "version": the number may really be a serial number or a version.
     - "fraction": the number is not an integer. "changed": Python's notation differs from the cell. "inexact": printing
@@ -111,7 +111,7 @@ def _find_traits(text: str) -> tuple[str, ...]:
     # This is a shortcut for a plain integer.
     if text.isascii() and text.isdecimal() and text[0] != "0" and len(text) < LONG_INTEGER_DIGITS:
         return (*base_traits, "number")
-    if text == NA:
+    if text.lower() in MISSING_MARKERS:
         return ("NA",)
     if text.lower() in BOOLEAN_WORDS:
         return (*base_traits, "flag")
@@ -121,12 +121,7 @@ def _find_traits(text: str) -> tuple[str, ...]:
     # Read the cell with each decimal separator. If that gives no finite number, the cell is a word.
     numbers_by_mark = {mark: number for mark in OTHER_MARK if (number := normalize_number(text, mark)) is not None}
     if not numbers_by_mark or not all(math.isfinite(float(candidate)) for candidate in numbers_by_mark.values()):
-        return (
-            *base_traits,
-            "word",
-            *["gap"] * (text.lower() in MISSING_MARKERS),
-            *["guarded"] * (strip_apostrophe(text) is not None),
-        )
+        return (*base_traits, "word", *["guarded"] * (strip_apostrophe(text) is not None))
     if _is_code(text):
         return (*base_traits, "code")
 
@@ -162,11 +157,16 @@ class Cells:
 
     `declared` maps column names to kinds, and the kinds of other columns are inferred. The kind LABEL allows any
     mixture of cells, and so does WORD, unless that hides a decimal comma. `mark` is the decimal separator, or None to
-    infer it. `notes` has what the user must be told.
+    infer it, and `date_format` likewise. `notes` has what the user must be told.
     """
 
     def __init__(
-        self, table: TableFile, columns: Sequence[int], declared: Mapping[str, str | None], mark: str | None
+        self,
+        table: TableFile,
+        columns: Sequence[int],
+        declared: Mapping[str, str | None],
+        mark: str | None,
+        date_format: str | None,
     ) -> None:
         """Read the table once to choose the kind of each column and the decimal separator, and collect the `notes`."""
         self._table = table
@@ -185,6 +185,16 @@ class Cells:
             column for column, kind in self._kinds.items() if kind in ("int", "float", "decimal", NUMBER, ANY)
         ]
         self.mark = mark or self._infer_mark(numeric_columns)
+        self._date_formats = {
+            column: date_format or choose_date_format(table, column)
+            for column, kind in self._kinds.items()
+            if kind in ("date", "datetime")
+        }
+        if date_format and not self._date_formats:
+            raise InvalidArgument(
+                f"--date-format is given, but no column of {table.name} is declared to hold dates",
+                "give --type COLUMN=date, or --tasks with a parameter that is annotated as a date",
+            )
 
         # Labels and words stay as they were typed if converting them would change their digits.
         self._verbatim_columns = {
@@ -292,8 +302,8 @@ class Cells:
         if "untyped" not in first_cells or "code" in first_cells:
             return "str"
 
-        # Without a declared kind, booleans do not fit together with a word for a missing value, such as "n/a" or "nan".
-        if role is None and flag_cell and (gap_cell := first_cells.get("gap") or first_cells.get("not finite")):
+        # Without a declared kind, booleans do not fit together with "nan".
+        if role is None and flag_cell and (gap_cell := first_cells.get("not finite")):
             raise self._make_conflict_error(gap_cell, flag_cell)
         # Labels may mix words and numbers, and so may the words of a command unless a number has a comma.
         may_mix = role == LABEL or (role == WORD and "comma" not in first_cells)
@@ -316,7 +326,7 @@ class Cells:
         )
 
     def read_value(self, line: int, column: int, text: str) -> Any:
-        """Return the value of a cell, or MISSING if it is empty. NA is MISSING too, unless the kind is "str" or ANY.
+        """Return the value of a cell, or MISSING if it is empty. So is n/a, unless the column allows text.
 
         Raise InvalidArgument if the cell does not fit the kind of its column.
         """
@@ -324,7 +334,8 @@ class Cells:
         if kind == "str":
             # A Padded cell had spaces at its ends inside quotation marks, and `whole` includes them.
             return (text.whole if type(text) is Padded else str(text)) or MISSING
-        if not text or (text == NA and kind != ANY):
+        is_marker = text.lower() in MISSING_MARKERS and kind != ANY and (kind, text) != ("json", "null")
+        if not text or is_marker:
             return MISSING
         if column in self._verbatim_columns:
             return str(text)
@@ -338,6 +349,8 @@ class Cells:
                 text, self._table.describe_position(line, column), 'write it as JSON, such as [1, 2] or {"a": 1}'
             )
         try:
+            if column in self._date_formats:
+                return _convert_date(kind, text, self._date_formats[column])
             return self._convert(kind, text)
         except ValueError, KeyError, ArithmeticError:
             raise InvalidArgument(
@@ -357,10 +370,6 @@ class Cells:
         """Return the value of a filled cell. Raise ValueError, KeyError or ArithmeticError for a wrong one."""
         if kind == "bool":
             return DECLARED_BOOLEAN_WORDS[text.lower()]
-        if kind in ("date", "datetime"):
-            if match := DAY_FIRST.match(text):  # Turn 1.3.2026 into 2026-03-01, and keep any time after it.
-                text = f"{match[3]}-{match[2]:0>2}-{match[1]:0>2}{text[match.end() :]}"
-            return date.fromisoformat(text) if kind == "date" else datetime.fromisoformat(text)
 
         # The remaining kinds are numeric. `number` is the cell in Python's notation, or None if it is not a number.
         number = normalize_number(text, self.mark)
@@ -384,6 +393,15 @@ class Cells:
         if has_underflowed or not math.isfinite(real):
             raise OverflowError(text)
         return real
+
+
+def _convert_date(kind: str, text: str, date_format: str) -> date:
+    """Return the date or the datetime in a cell. Raise ValueError for other text, or for a date with a time of day."""
+    # No format that Penstock chooses contradicts ISO, which is far quicker to parse.
+    moment = (date_format in FORMATS and parse_date(text, None)) or parse_date(text, date_format)
+    if moment is None or (kind == "date" and moment.timetz() != time()):
+        raise ValueError(text)
+    return moment.date() if kind == "date" else moment
 
 
 def _parse_not_finite(kind: str, text: str) -> float:

@@ -391,9 +391,12 @@ def _read_row_arguments(
         )
 
     for row in source.iter_arguments(None if task is None else task._signature, labels):
-        line_numbers.append(row.line)
-        if labels:
+        if labels or row.labels or len(packed_labels):
+            # Row names are labels too, and the files before this one may have had none.
+            for _ in range(len(line_numbers) - len(packed_labels)):
+                packed_labels.add({})
             packed_labels.add(row.labels)
+        line_numbers.append(row.line)
         if duplicates := shared_arguments.keys() & row.values.keys():
             raise InvalidArgument(
                 f"{min(duplicates)!r} is both in ARGUMENTS and in the spreadsheet", "remove one of them"

@@ -11,6 +11,7 @@ from contextlib import contextmanager
 from typing import Any, BinaryIO, Final, NamedTuple, cast
 
 from ...common.errors import InvalidArgument
+from ...common.spreadsheets.table_file import read_data
 from ...common.text.decoding import PART_BYTES, UTF16_BOMS
 
 GZIP_MAGIC: Final = b"\x1f\x8b"
@@ -46,11 +47,10 @@ PACKINGS: Final = {
 
 
 class TableInput(NamedTuple):
-    """The unpacked content of the input, its name for messages, and its format."""
+    """The unpacked content of the input, and its name for messages. Only JSON Lines stays a stream."""
 
-    file: BinaryIO
+    content: BinaryIO | bytes
     name: str
-    is_json_lines: bool
 
 
 class _RewoundStream(io.RawIOBase):
@@ -119,32 +119,28 @@ def _recognize_format(file: BinaryIO, head: bytes, path: str, name: str, has_lay
 
     has_json_suffix = path.lower().removesuffix(".gz").endswith(JSON_LINES_SUFFIXES)
     is_zip = head.startswith(ZIP_MAGIC)
-    if (has_json_suffix and not is_zip) or (not has_layout and _is_json(head)):
-        return TableInput(file, name, is_json_lines=True)
+    if (has_json_suffix and not is_zip) or (not has_layout and _is_json_lines(head)):
+        return TableInput(file, name)
 
-    from ...common.spreadsheets.table_file import BYTES_MAX  # Imported late, because JSON Lines does not need it.
-
-    data = file.read(BYTES_MAX + 1)
-    if is_gzip and len(data) > BYTES_MAX:
-        raise InvalidArgument(
-            f"{name} unpacks to more than {BYTES_MAX >> 20} MiB", "split it into several files, or use JSON Lines"
-        )
+    data = read_data(file, name)
     if is_zip and (archive := _find_zip_packing(data, _is_file(path) and not is_gzip)):
         raise _make_refusal(archive, path, name, is_gzip)
-    return TableInput(io.BytesIO(data), name, is_json_lines=False)
+    return TableInput(data, name)
 
 
-def _is_json(head: bytes) -> bool:
+def decode_start(data: bytes) -> str:
+    """Return the first characters of a file, which may not be text."""
+    return data[:PART_BYTES].decode("utf-16" if data.startswith(UTF16_BOMS) else "utf-8-sig", errors="replace").lstrip()
+
+
+def _is_json_lines(head: bytes) -> bool:
     """Return whether a file starts with a JSON object, unless that object is only the title of a CSV file."""
-    text = head.decode("utf-16" if head.startswith(UTF16_BOMS) else "utf-8-sig", errors="replace")
-    if not JSON_START.match(text):
+    text = decode_start(head)
+    if not text.startswith("{") or not JSON_START.match(text):
         return False
 
     first_line, *other_lines = filter(None, map(str.strip, text.split("\n")))
-    # A title is a complete object on one line, followed by a header and rows that are not objects.
-    is_title = (
-        first_line.endswith("}") and len(other_lines) > 1 and not any(line.startswith("{") for line in other_lines)
-    )
+    is_title = first_line.endswith("}") and len(other_lines) > 1 and not any(line[0] == "{" for line in other_lines)
     return not is_title
 
 

@@ -11,7 +11,8 @@ from typing import Final
 
 from ...common.errors import InvalidArgument
 from ...common.spreadsheets.numerals import is_number
-from ...common.spreadsheets.table_file import INDEX, TableFile, is_summary
+from ...common.spreadsheets.table_file import INDEX, TableFile
+from ...common.spreadsheets.totals import is_summary
 
 _TIME: Final = r"(?:[T ,]+(\d\d?):(\d\d)(?::(\d\d(?:\.\d+)?))? ?([ap])?.*|\D.*)?"
 YEAR_FIRST: Final = re.compile(rf"(\d{{4}})[-/.](\d\d?)[-/.](\d\d?){_TIME}", re.ASCII | re.IGNORECASE)

@@ -37,7 +37,6 @@ FILES = {
     "spaces": 'sample , sigma, paths\n007, 0.1, 1000\n "Ä 2", 1250.5 , 20\n',
     "index": ",sample,sigma,paths\n0,007,0.1,1000\n1,Ä 2,1250.5,20\n",
     "margin": ",Study,,\n,sample,sigma,paths\n,007,0.1,1000\n,Ä 2,1250.5,20\n",
-    "total": "sample,sigma,paths\n007,0.1,1000\nÄ 2,1250.5,20\nTotal,,1020\n",
     "joined": "sample,sigma,paths\n007,0.1,1000\nsample,sigma,paths\nÄ 2,1250.5,20\n",
 }
 
@@ -98,8 +97,8 @@ def test_a_workbook_with_doubts_is_refused(read):
     ("text", "said", "option", "jobs"),
     [
         ("a;b\n1;1.250\n", r"line 2.*'1.250' in the column 'b'.*--decimal", {"decimal": ","}, [{"a": 1, "b": 1250}]),
-        ("a\n1\n2\nn/a\n", r"line 4, column 'a' has 'n/a'.*--type a=str", {"types": ["a=str"]},
-         [{"a": "1"}, {"a": "2"}, {"a": "n/a"}]),
+        ("a\n1\n2\nlost\n", r"line 4, column 'a' has 'lost'.*--type a=str", {"types": ["a=str"]},
+         [{"a": "1"}, {"a": "2"}, {"a": "lost"}]),
         ("Files\n\nname\nx\n", "could be a title.*--header-line", {"header_line": 3}, [{"name": "x"}]),
         ("By:,me\na,b,c\n1,2,3\n", "line 2: 3 values.*--header-line", {"header_line": 2}, [{"a": 1, "b": 2, "c": 3}]),
         ("x,1\ny,2\n", "the number 1 instead of a name", {"header_line": 1}, [{"x": "y", "1": 2}]),
@@ -129,7 +128,7 @@ def test_annotations_decide_the_types(read):
     })  # fmt: skip
     with pytest.raises(InvalidArgument, match=r"line 2, column 'n': the value is '2.5'.*an integer"):
         read("n\n2.5\n", f)
-    with pytest.raises(InvalidArgument, match="2026-03-01"):
+    with pytest.raises(InvalidArgument, match="--date-format"):
         read("day\n01/02/2026\n", f)
 
 
@@ -243,14 +242,13 @@ def test_what_a_spreadsheet_shows_or_rounds_is_not_misread(read):
     book = workbook(["id"], [7])
     book.active["A2"].number_format = "000"
     assert read(book, name="p.xlsx") == [{"id": "007"}]
-    assert len(read("s,x\nmean,10\nmax,10\ntotal,10\n")) == len(read(FILES["total"], types=["sample=str"])) == 3
 
 
 @pytest.mark.parametrize(
     ("text", "values", "note"),
     [
-        ("word\napple\nword\npear\n", ["apple", "word", "pear"], "line 3 of "),
-        ("word\nword\n", ["word"], "line 2 of "),
+        ("word\napple\nword\npear\n", ["apple", "word", "pear"], ""),
+        ("word\nword\n", ["word"], ""),
         ("word\n1\nword\n2\n", [1, 2], "repeats its header in line 3,"),
         ("word,n\napple,1\nword,n\npear,2\n", ["apple", "pear"], "repeats its header in line 3,"),
     ],
@@ -289,32 +287,25 @@ def test_a_quoted_string_keeps_its_spaces(read):
         ("x,y\n1234567890123456789,1\n7,2\n", [1234567890123456789, 7], "is read as the number"),
         ("x,y\n9007199254740993,1\n0.5,2\n", [9007199254740993, 0.5], ""),
         (",x\n2,a\n0,b\n1,c\n", ["a", "b", "c"], "skipped as an index"),
-        ('"","x"\n"Mazda",1\n', [1], "skipped as an index"),
+        ('"","x"\n"Mazda",1\n', [1], ""),
         ('"x" "y"\n"1" 4 "a b"\n', [4], "skipped as an index"),
-        ("x,n,y\nmax,100,0.1\nmin,100,0.3\nmean,100,0.2\n", ["max", "min", "mean"], "so it gives a job"),
-        ("x,n,y\na,100,0.1\nb,100,0.3\nmean,100,0.9\n", ["a", "b", "mean"], "so it gives a job"),
-        ("x,y\na,1\nb,3\nTotal,4\nMean,2\n", ["a", "b"], "line 5 of"),
+        ("x,n,y\na,100,0.1\nb,100,0.3\nmean,100,0.9\n", ["a", "b", "mean"], ""),
         ("\ufeffid,status,x\r\nq/0,done,'007\r\nq/1,done,''a\r\n", ["007", "'a"], ""),
         ("x,y\n'007,1\n", ["'007"], "keeps its apostrophe"),
-        ("\ufeffx,y\na,1\n\ufeffx,y\nb,2\n", ["a", "b"], "repeats its header in line 3"),
-        ("\ufeffx\na\n\ufeffx\nb\n", ["a", "b"], "repeats its header in line 3"),
+        ("\ufeffx,y\na,1\n\ufeffx,y\nb,2\n", ["a", "b"], ""),
+        ("\ufeffx\na\n\ufeffx\nb\n", ["a", "b"], ""),
         ("x,y\na,1\n# later\n# soon,\nb,2\n", ["a", "b"], "has a comment in line 3"),
         ("x,y\n#ff0000,1\n#00ff00,2\n", ["#ff0000", "#00ff00"], ""),
-        ("x,y\nred,1\n#00ff00,2\n", ["red", "#00ff00"], "starts with #"),
+        ("x,y\nred,1\n#00ff00,2\n", ["red", "#00ff00"], ""),
         ("#x\tsite\n#q2:types\tcategorical\nA\tgut\nB\tskin\n", ["A", "B"], "has a comment in line 2"),
-        ("x,y\na,1\nb,2\nAll,3\n", ["a", "b", "All"], "has the sums of the other rows"),
-        ("x,y\na,1\nb,2\n,3\n", ["a", "b", None], "has the sums of the other rows"),
-        ("x,y\na,1\na Total,1\nb,2\n", ["a", "a Total", "b"], "line 3 of"),
-        ('x\ty\na\tp\n"\tq\n"\tr\n', ["a", "\tq\n"], "may have swallowed"),
+        ("x,y\na,1\na Total,1\nb,2\n", ["a", "a Total", "b"], ""),
         ('x\ty\n"5\\" disk"\t2\n', ['5" disk'], ""),
-        ('x,y\na,"big\nb,small\nc,5"\n', ["a"], "may have swallowed"),
-        ("x,y,z\npolyA,1,30\nribo,1,45\ntotal,2,60\n", ["polyA", "ribo", "total"], "so it gives a job"),
-        ('x\n1\n""\n', [1], "only empty cells in line 3"),
-        ("x,y\n1,2\n,\n3,4\n,\n", [1, 3], "only empty cells in line 3,"),
+        ('x\n1\n""\n', [1], ""),
+        ("x,y\n1,2\n,\n3,4\n,\n", [1, 3], ""),
         ("x,y\nNA,1\n", ["NA"], "has nothing else"),
         ("x,y\n2E3,1\n", [2000.0], "is read as the number"),
         ("#x,y\n#ff0000,1\n#00ff00,2\n", ["#ff0000", "#00ff00"], ""),
-        ("x,y\na,1\nb,\n", ["a", "b"], "has only its first cell"),
+        ("x,y\na,1\nb,\n", ["a", "b"], ""),
         ('x\ty\n"big" one\t1\n', ['"big" one'], ""),
         pytest.param("x,y\n" + "a" * 200_000 + ",1\n", ["a" * 200_000], "", id="a long cell"),
     ],
@@ -332,12 +323,10 @@ def test_a_cell_keeps_its_value_or_the_user_is_told(read, capsys, text, values, 
         ("x,y\n1,1\n#2,\n", "line 3 starts with '#2', so it could be a comment"),
         ("x,y\na,1\n* measured twice,\n", "line 3 looks like a footnote"),
         ("x,y\na,1\n\nAll values were measured twice,\n", "line 4 looks like a footnote"),
-        ("x,y\na,1\nb,2\nMean,1.5\nSD,0.7\n", "line 5 of .* looks like a statistic"),
         (",min,max\nbatch,,\na,1,2\n", "the header has several rows"),
         ("x y\n1 2\n", "separated by spaces.*--delimiter"),
         ("x,y\na,b\ny,x\nc,d\n", "line 3 repeats the header with its columns in another order"),
         ("# x,y\na,b\nc,d\n", "could be a comment or the header"),
-        ("n,x\n1,FALSE\n2,#N/A\n", "'#N/A'"),
     ],
 )
 def test_a_row_with_two_readings_is_refused(read, text, cause):
@@ -346,9 +335,8 @@ def test_a_row_with_two_readings_is_refused(read, text, cause):
 
 
 @pytest.mark.parametrize("text", ["name,limit\ndepth,30\n# of reads,1000\n", "prompt\nSay hello\nNote: it is late\n"])
-def test_a_complete_row_that_looks_like_a_remark_is_a_job(read, text, capsys):
+def test_a_complete_row_that_looks_like_a_remark_is_a_job(read, text):
     assert len(read(text)) == 2
-    assert "gives a job like any other row" in capsys.readouterr().err
 
 
 def test_columns_may_be_aligned_with_spaces(read):

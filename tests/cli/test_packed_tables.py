@@ -91,7 +91,7 @@ def test_a_damaged_gzip_file_gives_no_job(data):
 
 def test_the_limit_counts_the_unpacked_bytes_of_csv_only(monkeypatch):
     monkeypatch.setattr("penstock.common.spreadsheets.table_file.BYTES_MAX", 1 << 20)
-    with pytest.raises(InvalidArgument, match="unpacks to more than 1 MiB"):
+    with pytest.raises(InvalidArgument, match="holds more than 1 MiB"):
         read("rows.csv.gz", gzip.compress(CSV + b"3,c\n" * 300_000))
 
     Path("rows.gz").write_bytes(gzip.compress(b'{"text": "%s"}\n' % (b"x" * 10_000) * 800))

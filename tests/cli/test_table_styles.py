@@ -1,0 +1,167 @@
+"""One table, saved in many styles, gives the jobs of the clean table. Only an ambiguous file is refused."""
+
+import csv
+import gzip
+import io
+import json
+import random
+from datetime import date, datetime
+
+import pytest
+from click.testing import CliRunner
+
+from penstock.cli.common.options import Options
+from penstock.cli.jobs.from_table import Source
+from penstock.cli.jobs.submit import submit
+from penstock.common.errors import InvalidArgument, TooLarge
+from penstock.compute.tasks.signature import Signature
+
+VISITS = [
+    {"full_name": "Jürgen", "day": date(2030, 2, 3), "cents": 10, "age": 41},
+    {"full_name": "Main St 1,\nBerlin", "day": date(2030, 4, 5), "cents": 25},
+    {"full_name": "Total protein", "day": date(2030, 6, 7), "cents": 7, "age": 30},
+    {"full_name": "NA", "day": date(2030, 1, 31), "cents": 12, "age": 8},
+]
+DATE_FORMATS = ["%Y-%m-%d", "%d.%m.%Y", "%d/%m/%Y", "%m/%d/%Y", "%Y/%m/%d", "%d %b %Y", "%B %d, %Y"]
+
+
+def visit(full_name: str, day: date, cents: int, age: int | None = None): ...
+
+
+@pytest.fixture
+def read(tmp_path):
+    def read(content, function=None, **options):
+        path = tmp_path / "table"
+        path.write_bytes(content.encode() if isinstance(content, str) else content)
+        source = Source(str(path), None, None, None, None, (), False)._replace(**options)
+        return [row.values for row in source.iter_arguments(function and Signature("f", function, 0), ())]
+
+    return read
+
+
+def save_in_drawn_style(rng):
+    """Return the jobs, the file's bytes, and the options without which the file is ambiguous."""
+    jobs = VISITS[: rng.choice([3, 4])]
+    options = {}
+    date_format = rng.choice(DATE_FORMATS)
+    if date_format in ("%d/%m/%Y", "%m/%d/%Y") and len(jobs) == 3:
+        options["date_format"] = date_format
+    missing = rng.choice(["", "NA", "n/a", "#N/A", "<NA>", "NULL"])
+    change_case = rng.choice([str.lower, str.upper, str.title])
+    header = [change_case(name).replace("_", rng.choice("_- ")) for name in VISITS[0]]
+
+    rows = [[job["full_name"], job["day"].strftime(date_format), job["cents"], job.get("age", missing)] for job in jobs]
+    for extra_row in [], [""] * 4, ["# checked"], header:
+        if rng.random() < 0.3:
+            rows.insert(rng.randint(0, len(rows)), extra_row)
+    if rng.random() < 0.2:
+        rows.append([rng.choice(["Total", "Sum", "Grand total", ""]), "", sum(job["cents"] for job in jobs), ""])
+        options["skip_totals"] = True
+    titles = rng.choice([[], [["Visits"]], [["Visits", "March"], []], [["[Data]", "", "", ""]], [["# exported"]]])
+
+    file = io.StringIO()
+    quoting = rng.choice([csv.QUOTE_MINIMAL, csv.QUOTE_ALL])
+    writer = csv.writer(file, delimiter=rng.choice(",;\t|"), quoting=quoting, lineterminator=rng.choice(["\n", "\r\n"]))
+    writer.writerows([*titles, header, *rows])
+    encoding = rng.choice(["utf-8", "utf-8-sig", "utf-16", "cp1252"])
+    if encoding == "cp1252":
+        options["encoding"] = encoding
+    return jobs, rng.choice([bytes, gzip.compress])(file.getvalue().encode(encoding)), options
+
+
+def test_each_style_gives_the_clean_jobs_or_names_the_option_that_decides(read):
+    for seed in range(100):
+        jobs, data, options = save_in_drawn_style(random.Random(seed))
+        assert read(data, visit, **options) == jobs, seed
+        for name in options:
+            with pytest.raises(InvalidArgument, match=rf"line \d.*--{name.replace('_', '-')}"):
+                read(data, visit, **{other: value for other, value in options.items() if other != name})
+
+
+@pytest.mark.parametrize(
+    ("rows", "lines", "kept"),
+    [
+        ("a,10 b,20 North_Total,30 c,5 South_Total,5 Total,35", "4, 6, 7", "abc"),
+        ("Total,30 a,10 b,20", "2", "ab"),
+        ("a,1 b,2 c,2 Mean,1.67 SD,0.6", "5, 6", "abc"),
+        ("a,1 b,2 ,3", "4", "ab"),
+        ("a,1 b,2 All,3", "4", "ab"),
+        ("a,10 b,20 Total,45", "4", "ab"),
+    ],
+)
+def test_a_possible_total_is_refused_until_an_option_decides(read, rows, lines, kept):
+    text = "x,y\n" + rows.replace(" ", "\n").replace("_", " ")
+    with pytest.raises(InvalidArgument, match=f"line {lines} may be a total.*--skip-totals.*x=str"):
+        read(text)
+    assert [job["x"] for job in read(text, skip_totals=True)] == [*kept]
+    assert len(read(text, types=["x=str"])) == len(rows.split())
+
+
+@pytest.mark.parametrize("rows", ["a,10 Total,25 b,40", "max,5 min,5 mean,5", "a,1 b,2 c,3", "a,1 sum,1 b,3"])
+def test_one_sign_of_a_total_is_not_enough(read, rows):
+    assert len(read("x,y\n" + rows.replace(" ", "\n"))) == 3
+
+
+def test_quotation_marks_that_may_merge_rows_are_refused(read):
+    text = 'x,y\n"a,1\nb,2\nc",3\n'
+    with pytest.raises(InvalidArgument, match=r"line 2, column 'x': a stray quotation mark.*x=str"):
+        read(text)
+    assert read(text, types=["x=str"]) == [{"x": "a,1\nb,2\nc", "y": 3}]
+    with pytest.raises(InvalidArgument, match="line 3: a quotation mark is not closed"):
+        read('x,y\n1,a\n2,"b')
+
+
+@pytest.mark.parametrize("title", ["Payments, March\n", "Payments,March\n\n"])
+def test_a_title_as_wide_as_the_table_does_not_become_the_header(read, title):
+    def pay(name: str, city: str): ...
+
+    text = title + "name,city\nAda,Bonn\n"
+    with pytest.raises(InvalidArgument, match=r"line 1 could be a title or the header.*--header-line"):
+        read(text)
+    assert read(text, pay) == [{"name": "Ada", "city": "Bonn"}]
+
+
+def test_exact_names_match_first_and_two_matches_are_refused(read):
+    def cool(T: int, t: int, max_steps: int = 0, **others): ...
+
+    assert read("t,T,Max Steps,My Note\n1,2,3,a\n", cool) == [{"t": 1, "T": 2, "max_steps": 3, "My Note": "a"}]
+    assert read("Max Steps\n3\n", cool, types=["Max Steps=str"]) == [{"max_steps": "3"}]
+    with pytest.raises(InvalidArgument, match="could both be max_steps"):
+        read("t,T,Max Steps,max-steps\n1,2,3,4\n", cool)
+
+
+def test_a_time_of_day_may_follow_a_date(read):
+    jobs = read("at\n1/31/2030 2:05 PM\n2/3/2030 0:10:30\n2030-02-04T09:00\n", types=["at=datetime"])
+    times = [datetime(2030, 1, 31, 14, 5), datetime(2030, 2, 3, 0, 10, 30), datetime(2030, 2, 4, 9)]
+    assert [job["at"] for job in jobs] == times
+    with pytest.raises(InvalidArgument, match="line 3, column 'day'"):
+        read("day\n31/01/2030\n01/31/2030\n", types=["day=date"])
+    with pytest.raises(InvalidArgument, match="no column"):
+        read("day\n31/01/2030\n", date_format="%d/%m/%Y")
+
+
+def test_a_file_is_json_only_if_it_is_written_as_json(read):
+    assert read(json.dumps([{"x": 1}, {"x": [2]}], indent=2)) == [{"x": 1}, {"x": [2]}]
+    assert read("[mg],[ml]\n1,2\n") == [{"[mg]": 1, "[ml]": 2}]
+    with pytest.raises(InvalidArgument, match="is not JSON"):
+        read('[{"x": 1},\n{"x": 2}')
+
+
+def test_a_single_column_may_hold_commands_with_pipes(read):
+    assert read("command\nls | wc\nps | wc\n") == [{"command": "ls | wc"}, {"command": "ps | wc"}]
+
+
+@pytest.mark.parametrize("start", [b"x\n", b'{"x": "'])
+def test_a_long_line_is_refused(read, monkeypatch, start):
+    monkeypatch.setattr("penstock.common.spreadsheets.table_file.LINE_BYTES_MAX", 1 << 20)
+    with pytest.raises((InvalidArgument, TooLarge), match=r"line.* more than"):
+        read(gzip.compress(start + b"a" * (3 << 20)))
+
+
+def test_row_names_become_labels_of_their_own_jobs(tmp_path):
+    (tmp_path / "before.csv").write_text("x\n1\n")
+    (tmp_path / "r.csv").write_text('"","x"\n"Lung",2\n')
+    (tmp_path / "after.csv").write_text("x\n3\n")
+    files = [f"--from={tmp_path / name}.csv" for name in ("before", "r", "after")]
+    printed = CliRunner().invoke(submit, ["q", *files, "--dry-run"], obj=Options(), catch_exceptions=False).stdout
+    assert [json.loads(line)["labels"] for line in printed.splitlines()] == [{}, {"row": "Lung"}, {}]
