@@ -912,7 +912,7 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
                 job's `ttl`, so the job cannot start after you have given up, even if the connection is lost.
             keep: If true, the job continues after a timeout, or after an async call is cancelled. Otherwise the job is
                 cancelled.
-            **options: The `JobOptions`, except `if_exists`.
+            **options: The `JobOptions`, except `if_exists` and `once`.
 
         Raises:
             JobFailed: The job is dead, and stays in the list of dead jobs. The error has the traceback and the rank.

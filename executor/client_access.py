@@ -74,6 +74,17 @@ class TaskAccess:
     def has_reuse(self) -> bool:
         return bool(self._task._reuse_ms)
 
+    def has_hooks(self) -> bool:
+        """Return whether a pool that imports the task's module would run the user's own hooks."""
+        from ..compute.tasks.hooks import registered  # Programs without tasks never need these modules.
+
+        own_hooks = [hook for hook in registered if not hook.function.__module__.startswith("penstock.")]
+        if not own_hooks:
+            return False
+        from ..compute.tasks.hook_scope import hooks_for, namespace_of
+
+        return any(map(hooks_for([namespace_of(self._task.function)]), own_hooks))
+
     def get_files(self) -> list[str] | None:
         files: list[str] | None = self._task._files
         return files

@@ -140,7 +140,8 @@ class Executor(futures.Executor):
             earlier one.
         version: With `reuse`, a string that stands for the code, the globals and the libraries. Results are reused
             until you change the string. Closure variables, `initargs`, environment variables and files still count.
-        **options: The `JobOptions` for all calls, such as `priority` or `time_limit`, except `id` and `if_exists`.
+        **options: The `JobOptions` for all calls, such as `priority` or `time_limit`, except `id`, `if_exists` and
+            `once`.
 
     Raises:
         InvalidArgument: An option is invalid or not supported.
@@ -202,7 +203,15 @@ class Executor(futures.Executor):
         # `Specs` derives the spec of each call from this spec. If the user has passed `reuse=False`, it also makes
         # tasks run although their results are stored.
         spec = spec._replace(reuse=None if reuse_age_ms is None else Reuse(reuse_age_ms, False, version))
-        self._specs = Specs(spec, job_options, self._broker, to_built_in(reuse) is False, is_isolated)
+        worker_options = {
+            "initializer": initializer is not None,
+            "env": bundle_settings is not None and bundle_settings.env,
+            "files": patterns,
+            "state": state,
+            "bundle": bundle,
+        }
+        given_names = [name for name, value in worker_options.items() if value]
+        self._specs = Specs(spec, job_options, self._broker, to_built_in(reuse) is False, given_names)
 
         self._seen_keywords: set[tuple[object, ...]] = set()  # See `_warn_of_options`.
         try:
@@ -234,6 +243,7 @@ class Executor(futures.Executor):
 
         A task runs with the options that it sets, such as its time limit, retries, cores, `validate`, `reuse` and
         `version`. If this machine lacks what a call needs, you get a warning, and the call runs with what there is.
+        A task with a `rate` is refused, and so is a task whose module defines or imports hooks.
 
         Args:
             directory: A directory in which results are kept for later runs, even after a crash or a reboot. It is
@@ -424,8 +434,8 @@ class Executor(futures.Executor):
         Args:
             reuse: As for the executor. `False` runs these calls even if their results are stored.
             version: As for the executor, for these calls.
-            **options: The `JobOptions`, except `id` and `if_exists`. They override the options of the executor and of a
-                task.
+            **options: The `JobOptions`, except `id`, `if_exists` and `once`. They override the options of the executor
+                and of a task.
 
         Raises:
             InvalidArgument: An option is invalid or not supported.

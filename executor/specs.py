@@ -4,16 +4,15 @@ A *spec* has the queue, the options and the reuse settings of jobs. Its `source`
 function. A *stage* is the result of `Executor.options`. `broker` is the executor's private broker, if it has one.
 """
 
-from collections.abc import Mapping
-from functools import partial
+from collections.abc import Mapping, Sequence
 from types import FunctionType
 from typing import Any, NamedTuple
 
 from ..client.jobs.reuse_options import reuse_ms_of
-from ..client.jobs.spec import JobSpec, Reuse, spec_for, warn_of_partial, with_context
-from ..client.jobs.support import EXECUTOR, LOCAL
+from ..client.jobs.spec import JobSpec, Reuse, spec_for, with_context, without_partial
+from ..client.jobs.support import EXECUTOR, LOCAL, check_support
+from ..common.errors import InvalidArgument
 from ..common.library_values import to_built_in
-from ..common.warnings import warn_once
 from ..protocol.markers import is_task
 from .client_access import TaskAccess
 from .local.broker import LocalBroker
@@ -44,8 +43,6 @@ class StageSpec:
         reuse = _override_reuse(base_spec, reuse_ms_of(reuse_option), version)
         spec = force_rerun(base_spec._replace(options=options, reuse=reuse), is_forced=reuse_option is False)
 
-        if version and base_spec.source is not None and broker is None:
-            warn_once(f"the version of a stage does not apply to the task {base_spec}")
         if broker is not None:
             spec = broker.with_all_ranks(broker.fit_needs(spec))
         self._latest = base_spec, spec
@@ -73,18 +70,19 @@ class WithOptions(NamedTuple):
 class Specs:
     """The specs of one executor. `plain` is the spec for the calls of plain functions.
 
-    With `is_forced`, tasks run even if their results are stored. `is_isolated` says that the executor has its own
-    worker processes.
+    With `is_forced`, tasks run even if their results are stored. `worker_options` names the executor's options that
+    prepare its own worker processes, such as `initializer`.
     """
 
     def __init__(
-        self, plain: JobSpec, options: Mapping[str, Any], broker: LocalBroker | None, is_forced: bool, is_isolated: bool
-    ) -> None:
+        self, plain: JobSpec, options: Mapping[str, Any], broker: LocalBroker | None, is_forced: bool,
+        worker_options: Sequence[str],
+    ) -> None:  # fmt: skip
         self.plain = plain if broker is None else broker.fit_needs(plain)
         self._options = options
         self._broker = broker
         self._is_forced = is_forced
-        self._is_isolated = is_isolated
+        self._worker_options = worker_options
         self._latest: tuple[object, JobSpec] = None, plain  # the latest task of a local executor, and its spec
 
     def resolve(self, function: Any) -> tuple[JobSpec, Any]:
@@ -106,11 +104,8 @@ class Specs:
         if type(function) is FunctionType:
             return self.plain
 
-        task = function
-        if type(function) is partial and self._broker:  # Only with a private broker does a partial count as its task.
-            task = function.func
+        task = without_partial(function)
         if not is_task(task):
-            warn_of_partial(task)
             return self.plain
 
         latest_function, latest_spec = self._latest
@@ -125,23 +120,29 @@ class Specs:
             spec = spec._replace(reuse=spec.reuse._replace(age_ms=min(age_ms, spec.reuse.age_ms)))
         spec = force_rerun(spec, is_forced)
 
-        if self._broker is not None:
-            spec = self._broker.fit_needs(self._convert_to_call(spec, version))
-            self._latest = function, spec
-        elif version or self._is_isolated:
-            warn_once(f"the executor's version, bundle, initializer, env and files do not apply to the task {spec}")
+        if spec.reuse and version:
+            joined_version = " ".join(filter(None, (version, spec.reuse.version)))
+            spec = spec._replace(reuse=spec.reuse._replace(version=joined_version))
+
+        if self._broker is None:
+            self._check_worker_options(spec)
+            return spec
+        if TaskAccess(spec).has_hooks():
+            check_support(LOCAL, ["hooks"], str(spec))
+        # A private pool runs a task as an ordinary call in the executor's queue.
+        call_spec = TaskAccess(spec).local_spec()._replace(queue=self.plain.queue, unpack=None)
+        spec = self._broker.fit_needs(call_spec)
+        self._latest = function, spec
         return spec
 
-    def _convert_to_call(self, task_spec: JobSpec, executor_version: str | None) -> JobSpec:
-        """Return the spec with which a private pool runs a task as an ordinary call in the executor's queue.
-
-        The task keeps its reuse settings, except that its version is joined with the executor's.
-        """
-        reuse = task_spec.reuse
-        if reuse:
-            joined_version = " ".join(filter(None, (executor_version, reuse.version)))
-            reuse = reuse._replace(version=joined_version or None)
-        return TaskAccess(task_spec).local_spec()._replace(queue=self.plain.queue, unpack=None, reuse=reuse)
+    def _check_worker_options(self, task_spec: JobSpec) -> None:
+        """Raise InvalidArgument if the executor prepares its own workers, which do not run a shared pool's tasks."""
+        for name in self._worker_options:
+            if name != "bundle" or "bundle" not in task_spec.features:
+                raise InvalidArgument(
+                    f"the executor's {name} cannot apply to the task {task_spec}, which runs in its own pool",
+                    f"submit the task to an Executor() without {name}, or submit task.function as a plain function",
+                )
 
 
 def force_rerun(spec: JobSpec, is_forced: bool) -> JobSpec:

@@ -28,11 +28,13 @@ from ...client.connection.operations import create_queue, find_jobs
 from ...client.connection.queue_ref import QueueRef
 from ...client.jobs.inputs import replace_instances
 from ...client.jobs.spec import JobSpec
+from ...client.jobs.taken_ids import check_same_task
 from ...client.tables.rows import get_rows
 from ...client.types.job_ids import Parent, parse_id
 from ...common.errors import AlreadyExists, Conflict, NoQuorum, NotFound, PenstockError, SessionExpired, Timeout
 from ...protocol import values
 from ...protocol.access import OUTBOX_TABLE
+from ...protocol.headers import TASK
 from ...protocol.queue_options import pack_options
 from ...protocol.values import ParentValue
 from .connections import close_stale_connections, is_allowed
@@ -186,7 +188,9 @@ def _submit(client: Client, row: OutboxJob, call: Call) -> Job | str:
         except AlreadyExists as error:
             if error.job is None:  # The id is another user's or tenant's, so the job is no duplicate.
                 raise
-            if id != row.token and call.options.get("if_exists") != "return":
+            if call.options.get("if_exists") == "return":
+                client._run(check_same_task(row.queue, {TASK: call.task}, [id], [parse_id(error.job)[1]]))
+            elif id != row.token:
                 log.warning("%s was not submitted: %s", row, error.message)
             # A job with this id already exists. Record it as this row's job, because the id could be free again at the
             # next attempt.

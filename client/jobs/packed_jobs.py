@@ -14,7 +14,7 @@ from ..large.stubs import split_body
 from ..messages.in_order import PART_MAX, split_bodies
 from ..types.checks import check_iterable, is_frame
 from .inputs import Handle, Inputs, contains, with_references
-from .spec import CallHeaders, JobSpec
+from .spec import CallHeaders, JobSpec, bind_partial
 from .submit import PackedLabels, log
 
 MEMORY_BYTES: Final = 32 << 20  # Beyond this size, further jobs go to a temporary file.
@@ -256,32 +256,36 @@ class _RowPacker:
         return body
 
 
-def pack_task_calls(spec: JobSpec, iterables: Sequence[Iterable[Any]]) -> tuple[JobSpec, list[bytes]]:
+def pack_task_calls(spec: JobSpec, function: Any, iterables: Sequence[Iterable[Any]]) -> tuple[JobSpec, list[bytes]]:
     """Pack the calls of `Client.map` for the task of `spec`. Raises InvalidArgument.
 
-    Each iterable supplies one positional argument. Return the spec with each call's headers and inputs (the other jobs
-    whose results it takes), and the body of each call.
+    `function` is that task or a `partial` of it. Each iterable supplies one positional argument. Return the spec with
+    each call's headers and inputs (the other jobs whose results it takes), and the body of each call.
     """
     calls = zip(*iterables, strict=False)
+    # These calls are checked faster together.
     if all(type(column) in (list, tuple, range) for column in iterables):
-        # These calls are checked faster together.
-        spec, rows = spec.for_calls([(args, {}) for args in calls])
+        spec, rows = spec.for_calls([bind_partial(function, args, {}) for args in calls])
         return spec, [*map(values.pack, rows)]
 
     # Other iterables may refill the same objects, so pack each call before reading the next.
     task = spec.source
     headers = CallHeaders()
+    is_partial = type(function) is partial
 
-    def pack_call(number: int, args: Sequence[Any], has_inputs: bool) -> bytes:
+    def pack_call(number: int, call: Sequence[Any], has_inputs: bool) -> bytes:
         """Let the task check and convert one call, record the call's headers, and return its body."""
+        args, kwargs = call if is_partial else (call, {})
         try:
-            row, call_headers = task._prepare(args, {}, True, has_inputs)
+            row, call_headers = task._prepare(args, kwargs, True, has_inputs)
         except InvalidArgument as error:
             raise InvalidArgument(f"job {number}: {error.message}", error.hint) from error
         headers.add(call_headers)
         return values.pack(row)
 
-    bodies, inputs = pack_calls(calls, pack_call)
+    # A partial may add keyword arguments. Other calls stay flat, because `pack_calls` is faster with those.
+    bound_calls = (bind_partial(function, args, {}) for args in calls) if is_partial else calls
+    bodies, inputs = pack_calls(bound_calls, pack_call)
     spec = spec.with_call_headers(headers)
     return (spec.with_inputs(inputs) if inputs else spec), bodies
 

@@ -8,7 +8,6 @@ from functools import lru_cache, partial
 from typing import Any, Final, NamedTuple, Protocol, cast
 
 from ...common.errors import InvalidArgument, shown
-from ...common.warnings import warn_once
 from ...protocol import values
 from ...protocol.headers import (
     CLASSES,
@@ -37,7 +36,7 @@ from ..types.headers import Header, build_header, copy_nested, with_parent_ids
 from ..types.message_options import SINGULAR_OPTIONS, JobOptions, pack_batch, parents_of
 from .context import hooks, run_hooks
 from .inputs import Handle, Inputs, Source, contains, with_references
-from .support import ARRAY, CALL, GAPS, JOB, OUTBOX, SCHEDULE, check_support
+from .support import ARRAY, CALL, JOB, OUTBOX, REFUSALS, SCHEDULE, check_support
 
 POOL_OPTIONS: Final = ("time_limit", *NEED_OPTIONS)  # the options that say what a job needs from its pool
 ARRAY_OPTIONS: Final = ("afters", "needs", "labels")  # options with a value for each job, which the client distributes
@@ -298,10 +297,25 @@ class JobSpec(NamedTuple):
         return PackedJob(body, with_parent_ids(self.header(), args), {**args, "jobs": True} if is_checked else args)
 
 
-def warn_of_partial(function: Any) -> None:
-    """Warn if `function` is a `partial` of a task, which shared pools run like any plain function."""
-    if type(function) is partial and is_task(function.func):
-        warn_once(f"a partial of {function.func!r} runs without the task's queue and options: pass the task itself")
+def without_partial(function: Any) -> Any:
+    """Return the function of a `functools.partial`, or `function` itself if it is no partial."""
+    return function.func if type(function) is partial else function
+
+
+def bind_partial(function: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Arguments:
+    """Return the arguments that `without_partial(function)` gets when `function` is called with these arguments."""
+    if type(function) is not partial:
+        return args, kwargs
+    # The partial's own call applies its rules, such as those for `functools.Placeholder`.
+    collect = partial(_collect_arguments, *function.args, **function.keywords)
+    try:
+        return collect(*args, **kwargs)
+    except TypeError as error:
+        raise InvalidArgument(str(error), "give an argument for each placeholder of the partial") from None
+
+
+def _collect_arguments(*args: Any, **kwargs: Any) -> Arguments:
+    return args, kwargs
 
 
 def with_lists[Options: Mapping[str, Any]](options: Options) -> Options:
@@ -318,12 +332,7 @@ def with_lists[Options: Mapping[str, Any]](options: Options) -> Options:
 
 def list_job_options(destination: str, function: Callable[..., Any]) -> list[str]:
     """Return the options of a function that sends jobs to `destination`, without those that it refuses."""
-    refused = {
-        name
-        for (gap_destination, name), (is_refused, _) in GAPS.items()
-        if gap_destination == destination and is_refused
-    }
-    return [name for name in list_options(function) if name not in refused]
+    return [name for name in list_options(function) if (destination, name) not in REFUSALS]
 
 
 def check_job_names(options: Iterable[str], destination: str, function: Callable[..., Any]) -> None:
@@ -341,7 +350,7 @@ def spec_for(
 ) -> JobSpec:
     """Describe jobs for a destination, such as a single job, an array or a schedule.
 
-    If the destination lacks one of the options, a warning is logged or InvalidArgument is raised.
+    Raises InvalidArgument if the destination refuses one of the options.
 
     Either `queue` or `task` may be a task object. `task` may also be a spec, which `Task.submit` passes through the
     client's public methods, so that an application can wrap these methods.
@@ -369,7 +378,6 @@ def spec_for(
     # A single job supports everything. Other destinations, such as a schedule, lack some options and features.
     if destination != JOB and (spec.options or spec.source):
         used_options = [name for name, value in spec.options.items() if value is not None]
-        used_options += ["reuse"] if spec.reuse and not spec.reuse.is_forced else []
         check_support(destination, [*spec.features, *used_options], str(spec))
     # Executors run the hooks for each call. Transactions and schedules run them unless they send a plain message.
     return with_context(spec) if hooks and destination in (JOB, CALL, ARRAY, OUTBOX) else spec

@@ -91,6 +91,9 @@ def identify(
     # Build the prefix that all ids share from the code, the options and the name.
     name = spec.source._job_name or name  # This tells different tasks with one name and `version` apart.
     parts = with_options(fingerprint.parts, spec) | {"the name": name.encode()}
+    # The pool compares the code by the task's own version. So an executor's version only keeps its results apart.
+    if spec.reuse.version not in (None, spec.source._version):
+        parts["the executor's version"] = sha256(os.fsencode(str(spec.reuse.version))).digest()
     if spec.reuse.files:  # The pool records their contents.
         parts["the option files"] = sha256(os.fsencode("\0".join(spec.reuse.files))).digest()
     prefix, tally.changed = yield from stored.prepare(name, parts, spec.reuse.age_ms)
@@ -105,7 +108,7 @@ def identify(
         seeds=digest_seeds(),
     )
     stored.has_trailers = False
-    reuse = spec.reuse._replace(version=spec.source._version)  # The version of an executor's stage does not apply.
+    reuse = spec.reuse._replace(version=spec.source._version)
     headers = {REUSE: reuse_header_of(fingerprint), **make_record_headers(prefix, reuse, view)}
     # If the arguments come from parent jobs (`spec.inputs`), the ids also depend on these parents.
     prefix += yield from identify_parents(spec.queue, spec.inputs)

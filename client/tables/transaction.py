@@ -144,7 +144,7 @@ class BaseTransaction:
                 task's options, and a missing queue is created.
             body: Bytes for a plain message. Any other value becomes the arguments of a job.
             task: The name of the task, if the queue has several.
-            **options: The `JobOptions`, except `if_exists`.
+            **options: The `JobOptions`, except `if_exists` and `once`. Give `once` to `Client.transaction`.
 
         Raises:
             LimitReached: The transaction already has 100 batches. Consecutive messages share a batch if they have the

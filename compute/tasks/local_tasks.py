@@ -6,7 +6,6 @@ from typing import Any
 
 from ...client.jobs.inputs import Handle, contains
 from ...common.errors import InvalidArgument
-from ...common.warnings import warn_once
 from .callables import signature_of
 from .conversions import FROM_CALLER
 
@@ -69,8 +68,11 @@ def _check_arguments(task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) 
     if signature and task.typed:  # A typed task gets its arguments as instances of the annotated types.
         arguments |= signature.conversions.rebuild(resolved, FROM_CALLER)
     if task.validate is not None and len(resolved) < len(arguments):
-        warn_once(f"Executor.local cannot validate the calls of {task.name} that have futures as arguments")
-    elif task.validate is not None:
+        raise InvalidArgument(
+            f"Executor.local cannot validate a call of {task.name} that has a future as an argument",
+            "pass future.result(), or check the argument inside the task instead of with validate",
+        )
+    if task.validate is not None:
         task._validate(arguments)
 
     # Split the named arguments into positional and keyword arguments again.

@@ -1,4 +1,4 @@
-"""Every option works, warns or is refused at every entry point, as the tables of the reference say."""
+"""Every option works or is refused at every entry point, as the table of the reference says."""
 
 import inspect
 import json
@@ -19,38 +19,45 @@ from penstock.compute.tasks.task import TaskOptions
 HERE = Path(__file__).parent
 ENTRIES = {
     "submit": ["task.enqueue", "task.aenqueue", "client.submit"],
-    "array": ["task.submit_many", "client.map", "job submit"],
+    "array": ["task.submit_many", "client.map", "client.map partial", "job submit"],
     "call": ["client.call", "job call"],
-    "executor": ["executor.submit"],
+    "executor": ["executor.submit", "executor partial"],
     "local": ["local.submit", "local.map", "local partial"],
     "transaction": ["transaction.send"],
     "schedule": ["schedules.add", "schedule add"],
     "outbox": ["django"],
     "by name": ["http"],
 }
+DESTINATIONS = {
+    "submit": support.JOB,
+    "array": support.ARRAY,
+    "call": support.CALL,
+    "executor": support.EXECUTOR,
+    "local": support.LOCAL,
+    "transaction": support.TRANSACTION,
+    "schedule": support.SCHEDULE,
+    "outbox": support.OUTBOX,
+}
+OF_TASKS = {*inspect.signature(penstock.task).parameters, "async"} - {"function", "unknown"}
+# The options that only save time, where they have no effect. `files` only declares the inputs for `reuse`.
+WITHOUT_EFFECT = {
+    **dict.fromkeys(("call", "transaction", "schedule", "outbox", "by name"), ("reuse", "version", "files")),
+    "local": ("concurrency",),
+}
 
 
-def table(title):
-    """Return the cells of a table of the reference, by option and column."""
-    section = (HERE.parents[1] / "docs/reference/entry-points.md").read_text().split(f"## {title}")[1].split("##")[0]
-    head, *rows = (line.strip("| ").split(" | ") for line in section.splitlines() if line.startswith("| "))
-    return {name: dict(zip(head[1:], row[1:], strict=True)) for row in rows for name in re.findall(r"\w+", row[0])}
-
-
-OF_TASKS, OF_JOBS = table("Options of a task"), table("Options of a job")
-
-
-def test_every_option_has_a_row_and_every_column_has_an_entry_point():
-    assert {*OF_TASKS} == {*inspect.signature(penstock.task).parameters, "async"} - {"function", "unknown"}
-    assert {*OF_JOBS} == {*TaskOptions.__annotations__} - {*OF_TASKS}
-    assert [*OF_TASKS["queue"]] == [*ENTRIES]
+def read_refusals():
+    """Return the options that the reference lists for each kind of entry point. Its rows have the order of ENTRIES."""
+    lines = (HERE.parents[1] / "docs/reference/entry-points.md").read_text().splitlines()
+    _, *cells = (line.split(" | ")[1] for line in lines if line.startswith("| "))
+    return {kind: {*re.findall(r"`(\w+)`", cell)} for kind, cell in zip(ENTRIES, ["", *cells], strict=True)}
 
 
 def test_the_reference_shows_the_table_that_the_client_uses():
-    for option, cells in OF_JOBS.items():
-        for column, cell in cells.items():
-            gap = support.GAPS.get((getattr(support, column.replace("submit", "job").upper()), option))
-            assert cell == ("yes" if gap is None else "refused" if gap[0] else "warns"), (option, column)
+    options = OF_TASKS | {*TaskOptions.__annotations__}
+    refusals = read_refusals()
+    for kind, destination in DESTINATIONS.items():
+        assert refusals[kind] == {option for option in options if (destination, option) in support.REFUSALS}, kind
 
 
 @pytest.fixture(scope="module")
@@ -68,9 +75,13 @@ def project(tmp_path_factory):
 @pytest.mark.long_except("submit-task.enqueue")
 @pytest.mark.slow
 @pytest.mark.parametrize(("column", "entry"), [(column, entry) for column in ENTRIES for entry in ENTRIES[column]])
-def test_each_option_of_a_task_works_or_warns_or_is_refused(project, column, entry):
+def test_each_option_of_a_task_works_or_is_refused(project, column, entry):
     project.run(sys.executable, "probe.py", entry)
     found = json.loads((project.directory / f"{entry}.json").read_text())
-    assert found.keys() == OF_TASKS.keys()
-    expected = {option: cells[column] for option, cells in OF_TASKS.items() if cells[column] != "not needed"}
-    assert {option: found[option] for option in expected} == expected
+    expected = dict.fromkeys(OF_TASKS, "yes")
+    expected |= dict.fromkeys(OF_TASKS & read_refusals()[column], "refused")
+    expected |= dict.fromkeys(WITHOUT_EFFECT.get(column, ()), "no effect")
+    if column == "local":  # A private pool needs neither the queue nor the name.
+        for option in ("queue", "name"):
+            del expected[option], found[option]
+    assert found == expected

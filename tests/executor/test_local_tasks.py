@@ -65,10 +65,6 @@ def test_a_call_runs_with_a_warning_if_the_machine_lacks_what_it_needs(desk):
     done = desk.python("""
         import fractions, penstock
 
-        @penstock.around_job
-        def hook(job):
-            yield
-
         @penstock.task(cores=99_999, gpus=999, memory="100TiB")
         def double(x: int):
             return 2 * x
@@ -77,7 +73,7 @@ def test_a_call_runs_with_a_warning_if_the_machine_lacks_what_it_needs(desk):
             third = fractions.Fraction(1, 3)
             assert [*executor.map(double, [1, third], timeout=60)] == [double(1), double(third)]
     """)
-    for words in ("needs cores=99999", "needs gpus=999", "needs memory='100TiB'", "ignores the hooks of double"):
+    for words in ("needs cores=99999", "needs gpus=999", "needs memory='100TiB'"):
         assert done.stderr.count(words) == 1, done.stderr
 
 

@@ -233,7 +233,7 @@ def test_an_option_among_the_arguments_of_a_call_gets_a_warning():
 
 
 # Each call that lists its options, the functions whose options it accepts, and those of them that it refuses.
-OF_ONE_JOB = "id if_exists"
+OF_ONE_JOB = "id if_exists once"
 LISTING_CALLS = [
     ("task({})(plain)", [penstock.task], "function"),
     ("square.options({})", [type(square).options], ""),
@@ -244,7 +244,7 @@ LISTING_CALLS = [
     ("client.submit_many(square, [], {})", [penstock.Client.submit_many], ""),
     ("client.submit_command(['true'], {})", [penstock.Client.submit_command], ""),
     ("client.submit_commands([], {})", [penstock.Client.submit_commands], ""),
-    ("client.call(square, dict(), {})", [penstock.Client.call], "if_exists"),
+    ("client.call(square, dict(), {})", [penstock.Client.call], "if_exists once"),
     ("client.map(plain, [], {})", [penstock.Client.map], ""),
     ("client.create_queue('a', {})", [penstock.Client.create_queue], ""),
     ("client.create_topic('a', {})", [penstock.Client.create_topic], ""),
@@ -252,7 +252,7 @@ LISTING_CALLS = [
     ("client.configure('a', {})", [penstock.Client.configure], ""),
     ("client.consumer('a', {})", [penstock.Client.consumer], ""),
     ("client.producer('a', {})", [penstock.Client.producer], ""),
-    ("client.transaction().send('mail', 1, {})", [penstock.Transaction.send], "if_exists"),
+    ("client.transaction().send('mail', 1, {})", [penstock.Transaction.send], "if_exists once"),
     ("client.schedules.add('a', square, {})", [Schedules.add], ""),
     ("producer.send(b'', {})", [penstock.Producer.send], ""),
     ("producer.send_json(1, {})", [penstock.Producer.send_json], ""),

@@ -109,6 +109,13 @@ class Tests(TransactionTestCase):
         self.broker.run_jobs()
         self.assertEqual((len(ran), OutboxJob.objects.count()), (3, 0))
 
+    def test_a_row_is_refused_while_a_job_of_another_task_has_its_id(self):
+        self.broker.connect().submit("native", {}, task="other", id="taken", create=True)
+        with self.assertLogs("penstock", "WARNING") as logs, transaction.atomic():
+            native.options(id="taken", if_exists="return").enqueue(1)
+        self.assertIn("whose task is other", logs.output[0])
+        self.assertEqual(OutboxJob.objects.count(), 1)
+
     def test_jobs_wait_in_the_outbox_while_the_broker_is_down_or_refuses_them(self):
         self.broker.connect().create_queue("default", max_message=10)
         latest = native.options(id="document", if_exists="replace")

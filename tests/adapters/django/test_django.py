@@ -32,7 +32,7 @@ pytestmark = [
 
 def test_the_tests_of_the_page_and_of_the_adapter_pass(project):
     project.write("shop/test_adapter.py", Path(__file__).with_name("shop_tests.py").read_text())
-    assert "Ran 15 tests" in project.run(*MANAGE, "test", "--exclude-tag", "long").stderr
+    assert "Ran 16 tests" in project.run(*MANAGE, "test", "--exclude-tag", "long").stderr
 
 
 @pytest.mark.long

@@ -6,7 +6,6 @@ import functools
 import io
 import json
 import os
-import re
 import sys
 from concurrent.futures import CancelledError
 from pathlib import Path
@@ -32,6 +31,10 @@ def known(task):
 @functools.cache
 def executor(is_local):
     return stack.enter_context(penstock.Executor.local(max_workers=1) if is_local else penstock.Executor())
+
+
+def bind_all_but_tag(task, args):
+    return functools.partial(task, **{name: value for name, value in args.items() if name != "tag"})
 
 
 def transact(task, args):
@@ -96,10 +99,12 @@ ENTRIES = {
     "client.submit": client.submit,
     "task.submit_many": lambda task, args: task.submit_many(client, [args]),
     "client.map": lambda task, args: [*client.map(task, *zip(args.values()))],
+    "client.map partial": lambda task, args: [*client.map(bind_all_but_tag(task, args), iter([args["tag"]]))],
     "job submit": lambda task, args: cli("job", "submit", task.queue, json.dumps(args), *known(task)),
     "client.call": client.call,
     "job call": lambda task, args: cli("job", "call", task.queue, json.dumps(args), *known(task)),
     "executor.submit": lambda task, args: executor(False).submit(task, **args).result(),
+    "executor partial": lambda task, args: executor(False).submit(functools.partial(task, **args)).result(),
     "local.submit": lambda task, args: executor(True).submit(task, **args).result(),
     "local partial": lambda task, args: executor(True).submit(functools.partial(task, **args)).result(),
     "local.map": lambda task, args: [*executor(True).map(task, *zip(args.values()))],
@@ -129,6 +134,8 @@ def outcome(task, *calls):
         client.jobs(task.queue, status="unfinished").wait(60)
     jobs = [job.describe() for job in client.jobs(task.queue) if job.id not in before]
     told = sys.stderr.getvalue() + str([job.lines for job in jobs])
+    if task is travelling.bundled:  # Only the pool can refuse a job that is submitted by name.
+        refusal += " ".join(str(job.error) for job in jobs if job.status == "dead")
     return [*map(json.loads, tag.read_text().splitlines())], told, refusal
 
 
@@ -136,9 +143,12 @@ def cell(option, task, works, *calls):
     seen, told, refusal = outcome(task, *calls)
     if f"has no {option}" in refusal and not seen:
         return "refused"
-    if re.search(f"ignores the {option} of {task.name}", told):
-        return "warns" if seen and not works(seen) else f"warns, but recorded {seen}"
-    return "yes" if works(seen) else f"dropped: {seen} {refusal}"
+    if works(seen):
+        return "yes"
+    is_silent = option not in told
+    if option in ("reuse", "concurrency") and len(seen) == len(calls or [None]) and is_silent:
+        return "no effect"
+    return f"dropped: {seen} {refusal}"
 
 
 def declared(key, value):

@@ -1,4 +1,4 @@
-"""Selects the hooks that a real pool would have for a test's tasks. The test process may have imported many more."""
+"""Selects the hooks that a pool would have for some tasks. This process may have imported many more."""
 
 import inspect
 import sys
@@ -6,8 +6,8 @@ from collections.abc import Callable, Iterable
 from functools import cache
 from typing import Any
 
-from ..compute.tasks.hooks import Hook
-from ..sources import modules
+from ...sources import modules
+from .hooks import Hook
 
 
 def hooks_for(namespaces: Iterable[dict[str, Any]]) -> Callable[[Hook], bool]:
