@@ -334,6 +334,8 @@ class Cells:
         if kind == "str":
             # A Padded cell had spaces at its ends inside quotation marks, and `whole` includes them.
             return (text.whole if type(text) is Padded else str(text)) or MISSING
+        if kind == "int" and text.isdecimal() and text.isascii() and len(text) < LONG_INTEGER_DIGITS:
+            return int(text)  # This shortcut saves a regular expression for the most common cell.
         is_marker = text.lower() in MISSING_MARKERS and kind != ANY and (kind, text) != ("json", "null")
         if not text or is_marker:
             return MISSING

@@ -146,6 +146,8 @@ def _find_comments(table: TableFile, column: int) -> set[int]:
     hint = f"delete the line, or give {_format_type_option(table, column)} to make it a job"
 
     comments = set[int]()
+    if not table.has_empty_cells:  # A complete row is a job, so this saves a pass.
+        return comments
     footnote = None  # The first remark below the last row that has several cells.
     for line in table.lines:
         if all(line.cells):

@@ -95,7 +95,7 @@ class CsvRows:
             if '"' in raw_lines[0]:
                 cells = self._correct_quoted_cells(line_number, raw_lines, row, cells)
             if any(cells):
-                yield Line(line_number, cells)
+                yield tuple.__new__(Line, (line_number, cells))  # This is twice as fast as calling `Line`.
             line_number = rows.line_num + 1
             raw_lines.clear()
 

@@ -56,6 +56,7 @@ class TableFile(NamedTuple):
     lines: Iterable[Line]
     delimiter: str  # Empty for a workbook.
     has_title: bool
+    has_empty_cells: bool
     repeats: list[int]  # The lines that repeat the header.
     comments: list[int]
     hidden: list[int]  # The rows that a workbook hides.
@@ -171,7 +172,7 @@ def parse_table(data: bytes, name: str, layout: Layout) -> TableFile:
         delimiter = csv_rows.delimiter
         merged = csv_rows.merged
 
-    columns, repeats, comments = _check_rows(name, header, rows, layout.hint)
+    columns, repeats, comments, has_empty_cells = _check_rows(name, header, rows, layout.hint)
     skipped = {*repeats, *comments}
 
     def select_cells() -> Iterator[Line]:
@@ -187,7 +188,17 @@ def parse_table(data: bytes, name: str, layout: Layout) -> TableFile:
     merged = {line: columns.index(index) for line, index in merged.items() if line > header.number and index in columns}
     lines = Lines(select_cells)
     return TableFile(
-        name, Line(header.number, names), lines, delimiter, has_title, repeats, comments, hidden, is_marked, merged
+        name,
+        Line(header.number, names),
+        lines,
+        delimiter,
+        has_title,
+        has_empty_cells,
+        repeats,
+        comments,
+        hidden,
+        is_marked,
+        merged,
     )
 
 
@@ -291,8 +302,13 @@ def _align_columns(header: Line, csv_rows: CsvRows) -> tuple[Line, Iterable[Line
     return header, rows
 
 
-def _check_rows(name: str, header: Line, rows: Iterable[Line], hint: str) -> tuple[list[int], list[int], list[int]]:
-    """Check the width of each row. Return the columns in use, and the lines of repeated headers and of comments."""
+def _check_rows(
+    name: str, header: Line, rows: Iterable[Line], hint: str
+) -> tuple[list[int], list[int], list[int], bool]:
+    """Check the width of each row.
+
+    Returns the columns in use, the lines of repeated headers, the lines of comments, and whether any cell is empty.
+    """
     names = header.cells
     name_set = {*names}
     width = len(names)
@@ -301,6 +317,7 @@ def _check_rows(name: str, header: Line, rows: Iterable[Line], hint: str) -> tup
     unused_columns = {index for index in range(width) if not names[index]}
     has_words = width - len(unused_columns) > 1  # Only a single column needs the test for words.
     has_numbers = False
+    has_empty_cells = False
     shortest = header
 
     for line in dropwhile(lambda line: line.number <= header.number, rows):
@@ -314,6 +331,7 @@ def _check_rows(name: str, header: Line, rows: Iterable[Line], hint: str) -> tup
                 shortest = line
                 if len(cells) > width:
                     break
+            has_empty_cells |= "" in cells
             if unused_columns:
                 unused_columns -= {index for index, cell in enumerate(cells) if cell}
             if not has_words:
@@ -328,7 +346,7 @@ def _check_rows(name: str, header: Line, rows: Iterable[Line], hint: str) -> tup
         )
     if len(columns) == 1 and (has_words or not has_numbers):
         repeats = []  # The name of a single column of words can be one of the words.
-    return columns, repeats, comments
+    return columns, repeats, comments, has_empty_cells
 
 
 def _repeats_header(name: str, line: Line, names: list[str]) -> bool:
