@@ -76,11 +76,11 @@ class Executor(futures.Executor):
     that it uses are sent along, and must be picklable.
 
     **State.** Worker processes import modules again. With `Executor.local()` or `state=True`, they also get what your
-    program has changed in its own modules, common settings of libraries, and `sys.argv`. Otherwise calls see no
-    command-line arguments, and fail if a global that they can reach has another value in the pool. If the script has
-    configured a library with a setter that workers do not repeat, `submit` raises `InvalidArgument` unless there is an
-    `initializer`. If a worker's import would empty a file that your program has open for writing, the call fails
-    instead. Modules may open files for appending, and empty lock files in any mode.
+    program has changed in its own modules, common settings of libraries, and `sys.argv`. Otherwise calls fail if
+    they read your program's arguments or a variable that it has set, or can reach a global with another value in the
+    pool. If the script has configured a library with a setter that workers do not repeat, `submit` raises
+    `InvalidArgument` unless there is an `initializer`. If a worker's import would empty a file that your program has
+    open for writing, the call fails instead. Modules may open files for appending, and empty lock files in any mode.
 
     **Working directory.** Calls run in the pool's working directory, unless the function is from a module that the pool
     lacks. If the pool's host can see your directory, a call fails if it opens a relative path that is another file

@@ -16,8 +16,10 @@ from typing import Final
 from ...common import own_main
 from ...common.errors import InvalidArgument, shown
 from ...common.system import system
+from ...sources.ambient import VOLATILE
 from ...sources.modules import attributes_of, codes_in
 from ...sources.own_files import is_of_study
+from .variables import digest_of_variable
 
 log = logging.getLogger("penstock")
 
@@ -56,6 +58,16 @@ def warn_of_unsent_variables(sent_names: Collection[str]) -> None:
             ", ".join(names),
             names,
         )
+
+
+def digest_own_variables() -> dict[str, bytes]:
+    """Return the short digest of each variable that this program has set, except those that a pool sets for itself."""
+    return {name: digest_value(name) for name in select_changed_variables(os.environ) if not VOLATILE.match(name)}
+
+
+def digest_value(name: str) -> bytes:
+    """Return a digest of a variable that is too short to reveal a password."""
+    return digest_of_variable(name, os.environ.get(name))[:3]
 
 
 def select_changed_variables(variables: Mapping[str, str]) -> dict[str, str]:

@@ -35,7 +35,7 @@ from ..code.statements import (
     seeds_at_top_level,
     setter_calls,
 )
-from ..code.surroundings import select_changed_variables
+from ..code.surroundings import digest_own_variables, select_changed_variables
 from ..objects.contents import (
     ABSENT,
     WATCHED_MAX,
@@ -235,6 +235,8 @@ class StateSender:
             description = self._describe_values(reach, assigned)
         else:
             description = self._describe_digests(reach, assigned)
+        if self._inherited is None and (unsent_inputs := self._describe_unsent_inputs(reach)):
+            description["unsent_inputs"] = unsent_inputs
         self._store_description(description)
 
         self._watch(reach)
@@ -329,8 +331,6 @@ class StateSender:
         This is for a shared pool, which compares the digests with its own values. Warn about the state that it lacks.
         `assigned` has the keys that the script assigns to.
         """
-        self._warn_of_command_line(reach)
-
         values = _read_values(_list_compared_parts(_list_unwritten_keys(reach), reach, assigned), reach)
         description = self._describe_comparison(values, reach, assigned)
         change_digests, change_demands = self._digest_changes(reach)
@@ -371,14 +371,12 @@ class StateSender:
             "reuses": self.reuses,
         }
 
-    def _warn_of_command_line(self, reach: Reach) -> None:
-        """Warn if the calls may read the program's command-line arguments, which a shared pool does not get."""
-        reads_arguments = not reach.names.isdisjoint(_COMMAND_LINE) or ("sys", "argv") in self._roots
-        if reads_arguments and len(sys.argv) > 1:
-            warn_once(
-                "calls on a shared pool see no command-line arguments in sys.argv: pass the values as arguments, "
-                "or write Executor(state=True) if the pool's users may see them"
-            )
+    def _describe_unsent_inputs(self, reach: Reach) -> list[Any]:
+        """Return the arguments of a worker's `UnsentInputs`, or an empty list if a shared pool lacks nothing."""
+        may_read_arguments = not reach.names.isdisjoint(_COMMAND_LINE) or ("sys", "argv") in self._roots
+        has_arguments = may_read_arguments and len(sys.argv) > 1 and not self._is_sent
+        variables = digest_own_variables()
+        return [has_arguments, variables] if has_arguments or variables else []
 
     def _digest_changes(self, reach: Reach) -> tuple[list[list[Any]], list[tuple[Key | str, Demand]]]:
         """Return the short digests and the demands of the changes that a shared pool compares, each after its key.

@@ -8,7 +8,8 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import cache
 from typing import TYPE_CHECKING, Any, Protocol
 
-from ...protocol.headers import RECORDED
+from ...protocol.bundles import reference_in
+from ...protocol.headers import RECORDED, STATE
 from ..tasks.current_job import Running
 from .communicators import warn_of_communicators
 from .copied_generators import Watched, copied_generators
@@ -19,6 +20,7 @@ from .recorded_calls import record_unobserved_call, start_recorded_call
 if TYPE_CHECKING:
     from ...capture.state.draws import DrawWatch
     from .call_record import RecordedCall
+    from .unsent_inputs import UnsentInputs
 
 # Takes this rank's record, and returns the records of all ranks of the call.
 type ShareRecord = Callable[[bytes], Iterable[bytes]]
@@ -46,6 +48,7 @@ class CallWatch:
 
     _recorder: RecordedCall | None = None
     _generators: Watched | None = None  # The random number generators that the call may draw from.
+    _unsent_inputs: UnsentInputs | None = None
     _checks_paths = False  # Whether the call's relative paths are being checked.
     _has_compared = False  # Whether this worker was compared with the program after the call.
     _draws: DrawWatch | None = None  # Watches the global generators, if the call is recorded or runs on MPI ranks.
@@ -79,12 +82,13 @@ class CallWatch:
                 self._draws = _load_draw_watch()()
                 self._recorder.begin(call.function, call.inputs, call.package, call.files, self._draws)
 
-        if self._is_pickled:
-            if comm is None:
-                self._generators = copied_generators.watch(call.function, programs.latest)
-            else:
-                self._draws = self._draws or _load_draw_watch()()
-                warn_of_communicators(running, comm, call.function, call.inputs)
+        # A call by name has a state only if it can reach globals, such as a generator.
+        state = running.headers.get(STATE) if self._is_of_program and running.origin.pool_directory else None
+        if comm is None and (self._is_pickled or state is not None) and running.origin.pool_directory:
+            self._generators = copied_generators.watch(call.function, self._name_program())
+        elif comm is not None and self._is_pickled:
+            self._draws = self._draws or _load_draw_watch()()
+            warn_of_communicators(running, comm, call.function, call.inputs)
 
         if programs.output_guard is not None and (refusal := programs.output_guard.find_refusal()):
             raise refusal
@@ -93,12 +97,25 @@ class CallWatch:
         if self._is_of_program and differences.other_directory:
             differences.relative_paths.begin(differences.other_directory)
             self._checks_paths = True
+        if type(state) is str:
+            self._unsent_inputs = programs.watch_unsent_inputs(running, state)
+
+    def _name_program(self) -> str:
+        if self._is_pickled:
+            return programs.latest
+        reference = reference_in(self._running.headers)
+        return "" if reference is None else reference.program
 
     def find_failure(self, error: BaseException | None) -> BaseException | None:
         """Return the exception with which the call ends, given the `error` of its function.
 
-        A call also fails if it has opened the wrong file, has imported a module that differs, or has lost a file.
+        A call also fails if it has opened the wrong file, has imported a module that differs, or has lost a file. The
+        same holds if it has read an input that was not sent, or has repeated another worker's random numbers.
         """
+        if self._unsent_inputs is not None:
+            error = _add_fault(error, self._unsent_inputs.end())
+        if self._generators:
+            error = _add_fault(error, copied_generators.check(self._running, self._generators, self._name_program()))
         if self._checks_paths:
             error = _add_fault(error, differences.relative_paths.end())
         if self._is_of_program:
@@ -116,8 +133,6 @@ class CallWatch:
 
         `share` is None unless the call runs on MPI ranks.
         """
-        if self._generators and self._running.origin.pool_directory:
-            copied_generators.warn(self._running, self._generators, programs.latest)
         drawn = self._draws.list_drawn() if self._draws is not None else []
         if drawn and self._is_pickled:
             programs.warn_of_draws(self._running, call.function, drawn)
@@ -139,6 +154,8 @@ class CallWatch:
 
     def close(self) -> None:
         """Stop watching, and warn of the differences from the submitting program that do not fail a call."""
+        if self._unsent_inputs is not None:
+            self._unsent_inputs.end()
         if self._checks_paths:
             differences.relative_paths.end()
         if self._recorder is not None:

@@ -8,7 +8,7 @@ import logging
 import os
 import socket
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from typing import Any, Final, NamedTuple
@@ -196,6 +196,14 @@ class ProgramStates:
                 self._warn_once(running, f"the pool cannot compare its values with the program's: {error.message}")
             self._comparisons[header] = Comparison(description, may_see_libraries)
         return self._comparisons[header]
+
+    def find_unsent_inputs(self, header: str, fetch: Fetch) -> tuple[bool, dict[str, bytes]] | None:
+        """Return what the description that `header` names says about the program's arguments and variables."""
+        if header not in self._descriptions and header not in self._comparisons and header.isalnum():
+            with suppress(InvalidArgument, PermissionDenied):  # `start_comparison` reports these errors.
+                self._load_description(header, lambda: fetch(header))
+        unsent: tuple[bool, dict[str, bytes]] | None = self._descriptions.get(header, {}).get("unsent_inputs")
+        return unsent
 
     def _load_description(self, header: str, read: Callable[[], Any]) -> dict[str, Any]:
         """Return the description that `header` names. Unless it is cached, `read` is called to get its bytes."""

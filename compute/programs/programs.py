@@ -30,6 +30,7 @@ if TYPE_CHECKING:
     from ...capture.state.output_files import OutputGuard
     from .program_state import ProgramStates
     from .unchecked import UncheckedUse
+    from .unsent_inputs import UnsentInputs
 
 CALLS_USER_CODE = True  # `capture/inputs/origins.py` counts what the called code reads as an input.
 
@@ -150,6 +151,18 @@ class Programs:
         if type(header) is not str:
             return True, None
         return self._states.check(running, header, partial(self._fetch, running), self.entered is not None)
+
+    def watch_unsent_inputs(self, running: Running, header: str) -> UnsentInputs | None:
+        """Start to watch a call if its program, whose state has this `header`, has inputs that this process lacks."""
+        unsent = self._states.find_unsent_inputs(header, partial(self._fetch, running))
+        # With an initializer, the user has said how workers are configured.
+        if unsent is None or self.initializer is not None:
+            return None
+        from .unsent_inputs import UnsentInputs  # Most programs have no such inputs.
+
+        has_arguments, variables = unsent
+        sent = {} if self.entered is None else dict(self.entered.bundle.variables)
+        return UnsentInputs(has_arguments, {name: digest for name, digest in variables.items() if name not in sent})
 
     def warn_of_draws(self, running: Running, function: Any, drawn: Sequence[str]) -> None:
         """Call `ProgramStates.warn_of_draws` if this worker gets the values of its program."""

@@ -7,34 +7,6 @@ from kit.same_answer import Comparison, run_python
 
 pytestmark = pytest.mark.slow
 
-BOTH_WORKERS = """
-import os, random, time, numpy
-{}
-
-def work(i):
-    open(f"worker-{{os.getpid()}}", "w").close()
-    for _ in range(600):
-        if sum(name.startswith("worker-") for name in os.listdir()) < 2:
-            time.sleep(0.1)
-    return first.random(), second.random()
-
-with Pool(max_workers=2) as pool:
-    print([len(set(column)) for column in zip(*pool.map(work, range(2)))])
-"""
-
-
-@pytest.mark.long
-@pytest.mark.parametrize(
-    ("lines", "counts", "warned"),
-    [
-        ("first = numpy.random.default_rng(); second = random.Random()", [2, 2], []),
-        ("first = numpy.random.default_rng(1); second = random.Random(); second.seed(1)", [1, 1], ["first", "second"]),
-    ],
-)
-def test_workers_draw_different_numbers_or_warn(tmp_path, lines, counts, warned):
-    done = Comparison(tmp_path).run("local", BOTH_WORKERS.format(lines))
-    assert (done.stdout, sorted(re.findall(r"generator (\w+):", done.stderr))) == (f"{counts}\n", warned)
-
 
 @pytest.mark.long
 def test_a_statement_that_workers_do_not_repeat_is_named_until_the_initializer_has_it(tmp_path):

@@ -50,7 +50,6 @@ def test_changed_state_is_named_in_an_error_and_not_sent(desk, allowed, options)
     password, argument, label = (secrets.token_hex(16) for _ in range(3))
     done = run(desk, CHANGING.format(options=options), argument, LAB_PASSWORD=password, LAB_LABEL=label)
     assert done.stdout.count("has other values than this program for config.K, config.PASSWORD") == 2
-    assert done.stderr.count("sys.argv") == 1, done.stderr
     for text in (password, argument, "987654", "STARTED", "LOCK"):
         assert text not in done.stdout + done.stderr
     assert files_containing(label.encode(), desk.daemon.folder), "the search cannot read the broker's data"

@@ -1,0 +1,86 @@
+"""No two calls return the same random numbers from copies of a global generator."""
+
+import json
+
+import pytest
+
+pytestmark = pytest.mark.slow
+
+MODEL = """
+import functools, os, random, time, numpy
+{setup}
+
+def draw(index):
+    open(f"worker-{{os.getpid()}}", "w").close()
+    for _ in range(6_000):
+        if sum(name.startswith("worker-") for name in os.listdir()) < 2:
+            time.sleep(0.01)
+    return float({expression})
+"""
+SCRIPT = """
+import json, penstock
+with penstock.{executor} as executor:
+    futures = [executor.submit(draw, index) for index in range(6)]
+    print(json.dumps([str(future.exception()) if future.exception() else future.result() for future in futures]))
+"""
+LOCAL = "Executor.local(max_workers=2)"
+SEEDED = "rng = numpy.random.default_rng(42)"
+CACHED = f"{SEEDED}\n@functools.cache\ndef make_weight():\n    return rng.random()"
+
+
+def run(desk, setup, expression="rng.random()", executor=LOCAL, is_module=False):
+    """Return the results and the errors of six calls, of which each of two workers runs at least one."""
+    model = MODEL.format(setup=setup, expression=expression)
+    if is_module:
+        desk.write("model.py", model)
+        model = "from model import draw"
+    outcomes = json.loads(desk.python(model + SCRIPT.format(executor=executor)).stdout)
+    return [it for it in outcomes if type(it) is float], [it for it in outcomes if type(it) is str]
+
+
+def assert_repetitions_fail(results, errors):
+    assert results
+    assert len(set(results)) == len(results)
+    assert errors
+    assert all("copies of the generator rng" in error for error in errors), errors
+
+
+@pytest.mark.parametrize(
+    ("setup", "is_module"),
+    [
+        (SEEDED, False),
+        pytest.param(SEEDED, True, marks=pytest.mark.long),
+        pytest.param("rng = random.Random(); rng.seed(1)", False, marks=pytest.mark.long),
+        pytest.param("rng = numpy.random.RandomState(1)", True, marks=pytest.mark.long),
+    ],
+)
+def test_only_one_worker_may_draw_from_a_seeded_generator(desk, setup, is_module):
+    assert_repetitions_fail(*run(desk, setup, is_module=is_module))
+
+
+@pytest.mark.long
+def test_a_shared_pool_refuses_the_repetitions_of_each_program(desk):
+    desk.write("model.py", MODEL.format(setup=SEEDED, expression="rng.random()"))
+    desk.pool("--allow=model", "--ranks=2")
+    for _ in range(2):
+        assert_repetitions_fail(*run(desk, SEEDED, executor="Executor(queue=QUEUE)", is_module=True))
+        for marker in desk.directory.glob("worker-*"):
+            marker.unlink()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("setup", "expression", "count"),
+    [
+        ("rng = numpy.random.default_rng()", "rng.random()", 6),
+        ("rng = random.Random()", "rng.random()", 6),
+        ("rng = random.Random(1)", "rng.seed(index) or rng.random()", 6),
+        (SEEDED, "numpy.random.default_rng([42, index]).random() + (rng is None)", 6),
+        (CACHED, "make_weight()", 1),
+    ],
+    ids=["no seed", "no seed in Python", "seeded by the call", "unused", "fills a cache"],
+)
+@pytest.mark.parametrize("is_module", [False, True])
+def test_calls_that_repeat_nothing_by_mistake_succeed(desk, setup, expression, count, is_module):
+    results, errors = run(desk, setup, expression, is_module=is_module)
+    assert (len(results), len(set(results)), errors) == (6, count, [])
