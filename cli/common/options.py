@@ -32,7 +32,7 @@ from ...common.units import duration_ms, normalize_text, size_bytes
 from ...protocol.kinds import Memory
 from .exit_codes import PipeClosed
 from .other_words import resolve_aliases
-from .output import print_note
+from .output import escape_client_log, print_note
 from .placed_arguments import check_order, move_options_to_positions
 from .repeated_options import settle_repeats
 
@@ -142,6 +142,7 @@ class Options:
         """
         from ...client import connect  # Imported late to keep startup fast.
 
+        escape_client_log()
         addresses = list(self.endpoints)
         with self.explain_connect_errors(addresses, read_only):
             endpoints = [*self.endpoint] or None

@@ -158,6 +158,18 @@ def showing_warnings(logger_name: str, as_json: bool) -> Iterator[None]:
         log.removeFilter(show)
 
 
+def escape_client_log() -> None:
+    """Escape what the client logs in a command that has not configured logging. It can quote other users' text."""
+    import logging  # Imported late to keep startup fast.
+
+    class Escaping(logging.Formatter):
+        def format(self, record: logging.LogRecord) -> str:
+            return visible(super().format(record))
+
+    if logging.lastResort is not None:
+        logging.lastResort.setFormatter(Escaping())
+
+
 def print_rows(
     items: Iterable[Row], columns: Sequence[str], as_json: bool, title: str = "",
     terminal_columns: Sequence[str] | None = None, spare: Sequence[str] | None = None,

@@ -131,8 +131,8 @@ def _write_table(target: str, write: Callable[[BinaryIO], None], counts: Counter
     For a file, also print `counts`, the number of jobs with each status. Raise InvalidArgument if it cannot be written.
     """
     if target == STDOUT:
-        write(sys.stdout.buffer)
-        sys.stdout.buffer.flush()
+        write(output.binary_stdout())
+        sys.stdout.flush()
         return
 
     try:

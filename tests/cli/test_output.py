@@ -181,3 +181,9 @@ def test_jobs_fit_80_columns_and_a_new_queue_takes_one_line(broker: Any, monkeyp
         shown = lines(command)
         assert max(map(len, shown)) <= 80
         assert {"simulations/0", "dead", "simulate", "ValueError:"} <= {*" ".join(shown).split()}
+
+
+def test_the_log_of_a_command_has_no_control_codes(broker: Any, capsys: pytest.CaptureFixture[str]) -> None:
+    assert run(["queue", "list", "--endpoint", broker.endpoints[0]]) == 0
+    logging.lastResort.handle(logging.makeLogRecord({"msg": "the job %s", "args": ("\x1b[2J",)}))
+    assert capsys.readouterr().err.endswith("the job \\u001b[2J\n")
