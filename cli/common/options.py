@@ -350,15 +350,11 @@ class Command(click.Command):
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """Parse the arguments as click does, but accept or explain common mistakes.
 
-        Arguments that are written as options are moved to their positions. A --dry-run that another option would take
-        as its value, a --wait in the wrong form, swapped arguments and a repeated option that would lose an input
-        raise UsageError.
+        Arguments that are written as options are moved to their positions. A `--` or --dry-run that another option
+        would take as its value, a --wait in the wrong form, swapped arguments and a repeated option that would lose an
+        input raise UsageError.
         """
-        if "--dry-run" in args:
-            from .swallowed_words import refuse_swallowed_dry_run  # Imported late to keep startup fast.
-
-            refuse_swallowed_dry_run(ctx, args)
-
+        _check_option_values(ctx, args)
         argv = move_options_to_positions(self, ctx, args)
         try:
             with name_variables_after_options(ctx):
@@ -393,6 +389,14 @@ class Command(click.Command):
             from .similar_names import add_name_suggestion  # Imported late to keep startup fast.
 
             raise add_name_suggestion(error, ctx) from error
+
+
+def _check_option_values(ctx: click.Context, argv: Sequence[str]) -> None:
+    """Raise UsageError if an option lacks its value, and would take `--` or --dry-run instead."""
+    if "--" in argv or "--dry-run" in argv:
+        from .swallowed_words import refuse_swallowed_words  # Imported late to keep startup fast.
+
+        refuse_swallowed_words(ctx, argv)
 
 
 def _hint_for_wait(params: Sequence[click.Parameter], argv: Sequence[str]) -> str:
@@ -457,6 +461,11 @@ class Root(CommandGroup):
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
         self.params += _make_common_options()
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        if args and args[0].startswith("-"):  # Otherwise, all options belong to the subcommand.
+            _check_option_values(ctx, args)
+        return super().parse_args(ctx, args)
 
     def invoke(self, ctx: click.Context) -> Any:
         ctx.obj = _pop_common_options(ctx, Options())

@@ -34,9 +34,11 @@ def move_options_to_positions(command: click.Command, ctx: click.Context, argv: 
     """
     options = {name: param for param in command.params if isinstance(param, click.Option) for name in param.opts}
     position_by_flag = _map_flags_to_positions(command, ctx, options)
-    moved, other_words = _extract_flags(argv, position_by_flag, options)
     # A command that ignores unknown options may take `--queue` as a literal argument.
-    if ctx.ignore_unknown_options or not moved:
+    if ctx.ignore_unknown_options:
+        return [*argv]
+    moved, other_words = _extract_flags(argv, position_by_flag, options)
+    if not moved:
         return [*argv]
 
     # Refuse repeats. Otherwise `push --queue a --queue b` would send the message "b".
@@ -71,7 +73,10 @@ def _map_flags_to_positions(command: click.Command, ctx: click.Context, real_opt
 def _extract_flags(
     argv: Sequence[str], position_by_flag: Mapping[str, int], real_options: Mapping[str, click.Option]
 ) -> tuple[list[tuple[int, str]], list[str]]:
-    """Return a (position, value) pair for each flag of `position_by_flag` in `argv`, and all other words."""
+    """Return a (position, value) pair for each flag of `position_by_flag` in `argv`, and all other words.
+
+    Raise UsageError if such a flag would take `--` as its value.
+    """
     moved: list[tuple[int, str]] = []
     other_words: list[str] = []
     unread = iter(argv)
@@ -79,6 +84,8 @@ def _extract_flags(
         name, equals, value = word.partition("=")
         # The value either follows "=" or is the next word.
         if name in position_by_flag and (equals or (value := next(unread, ""))):
+            if value == "--" and not equals:
+                raise click.UsageError(f"{name} needs a value: write {name} VALUE --")
             moved.append((position_by_flag[name], value))
             continue
         other_words.append(word)

@@ -1,11 +1,12 @@
 """Finds options that are accepted, although the user meant something else by them or by the word that they took."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
 import click
 
 DRY_RUN: Final = "--dry-run"
+SEPARATOR: Final = "--"
 
 
 class TakenWord(NamedTuple):
@@ -31,30 +32,29 @@ def find_taken_words(ctx: click.Context, argv: Sequence[str]) -> Iterator[TakenW
     while (
         index + 1 < len(argv) and argv[index] != "--" and (ctx.allow_interspersed_args or argv[index].startswith("-"))
     ):
-        if argv[index] in options and not options[argv[index]].is_flag:
-            yield TakenWord(argv[index], argv[index + 1], argv[index + 2] if index + 2 < len(argv) else "")
+        if option := _find_option_with_value(argv[index], options):
+            yield TakenWord(option, argv[index + 1], argv[index + 2] if index + 2 < len(argv) else "")
             index += 1
         index += 1
 
 
-def list_misread_options(ctx: click.Context) -> Iterator[str]:
-    """Yield a warning for each option of `job run` that is accepted, but means something else in other tools."""
-    values = ctx.params
-    if values["ranks"]:
-        from ...protocol.option_hints import translate_option  # Only mistakes need this table.
-
-        yield f"--ranks makes the job fail, because {translate_option('--ranks', 'job run', ())}"
-    has_typed_timeout = ctx.get_parameter_source("timeout") is click.core.ParameterSource.COMMANDLINE
-    # Without --local, the option limits the wait for the broker.
-    if has_typed_timeout and values["local"] and values["time_limit"] is None:
-        yield "--timeout does not stop a command that runs too long: use --time-limit for that"
+def _find_option_with_value(word: str, options: Mapping[str, click.Option]) -> str | None:
+    """Return the option in `word` that takes the next word as its value, or None. It may end a group such as -0j."""
+    is_group = word.startswith("-") and not word.startswith("--") and word not in options
+    names = [f"-{letter}" for letter in word[1:]] if is_group else [word]
+    if not names or not all(name in options for name in names):
+        return None
+    takes_value = [not (options[name].is_flag or options[name].count) for name in names]
+    return names[-1] if takes_value[-1] and not any(takes_value[:-1]) else None
 
 
-def refuse_swallowed_dry_run(ctx: click.Context, argv: Sequence[str]) -> None:
-    """Raise UsageError if an option would take --dry-run as its value, because the command would then really run."""
-    if DRY_RUN in list_options(ctx) and not ctx.resilient_parsing:
-        for taken_word in find_taken_words(ctx, argv):
-            if taken_word.value == DRY_RUN:
-                raise click.UsageError(
-                    f"{taken_word.option} needs a value: write {taken_word.option} VALUE {DRY_RUN}", ctx
-                )
+def refuse_swallowed_words(ctx: click.Context, argv: Sequence[str]) -> None:
+    """Raise UsageError if an option would take `--` as its value, or --dry-run, which would then be lost."""
+    if ctx.resilient_parsing:  # It is set during shell completion, which must refuse nothing.
+        return
+
+    options = list_options(ctx)
+    for option, value, _ in find_taken_words(ctx, argv):
+        if value == SEPARATOR or (value == DRY_RUN and DRY_RUN in options):
+            metavar = options[option].metavar or "VALUE"
+            raise click.UsageError(f"{option} needs a value: write {option} {metavar} {value}", ctx)

@@ -1,7 +1,7 @@
 """Fills the numbers of an array and the cells of a table into the options --env and --cwd of `job run`.
 
 These options often hold JSON or the templates of other programs. So only known names are replaced, and all other text
-stays as it was typed, including double braces.
+stays as it was typed, including double braces. Text that was probably meant as a placeholder is refused.
 """
 
 import json
@@ -12,7 +12,16 @@ from difflib import get_close_matches
 from typing import Any, Final, NamedTuple
 
 from ...common.errors import InvalidArgument
-from .placeholders import FILE_PLACEHOLDER, NO_FORMATS, Warn, find_formats, find_list_placeholders, has_placeholder
+from .literals import hide_literals, make_unfilled_error, reveal_literals
+from .placeholders import (
+    FILE_PLACEHOLDER,
+    ONLY_NUMBER_FORMATS,
+    fill_field,
+    find_formats,
+    find_list_placeholders,
+    find_name,
+    has_placeholder,
+)
 
 # The first alternative only skips double braces.
 PLACEHOLDER: Final = re.compile(r"\{\{[^{}]*\}\}|(?<!\$)\{([^{}]*)\}")
@@ -30,26 +39,30 @@ class Variable(NamedTuple):
 class OptionTemplates:
     """The values of --cwd and --env, which may have placeholders."""
 
-    def __init__(self, cwd: str | None, variables: Sequence[Variable], warn: Warn) -> None:
+    def __init__(self, cwd: str | None, variables: Sequence[Variable], literals: Sequence[str]) -> None:
         self._cwd = cwd
         # If a variable is given several times, the last value counts.
         self._variables = {variable.name: variable for variable in variables}.values()
-        self._warn = warn
-        self._warnings: set[str] = set()  # The warnings that were already given.
+        self._literals = literals
         self._used_names: set[str] | None = None  # The placeholders that get filled in. `check_names` sets this.
 
         # The (option, text) pairs that may have placeholders. Values from the user's environment are never filled in.
-        self._templates = [("--cwd", cwd)] if cwd else []
+        self._templates = [("--cwd", hide_literals(cwd, literals))] if cwd else []
         for name, value, is_typed in self._variables:
-            self._templates += [(f"--env {name}", name), (f"--env {name}", value)] if is_typed else []
+            self._templates += [(f"--env {name}", text) for text in self._hide(name, value) if is_typed]
+
+    def list_texts(self) -> list[str]:
+        """Return the values of --cwd and --env as they were typed."""
+        return [self._cwd or "", *(f"{name}={value}" for name, value, is_typed in self._variables if is_typed)]
 
     def check_names(self, names: Collection[str], line: int = 0) -> bool:
         """Record which of the placeholder `names` the options use, and return whether they use any.
 
-        Warn about text that looks like another placeholder. Raise InvalidArgument if the row in `line` would fill in
-        other placeholders than the rows before it.
+        Raise InvalidArgument for text that looks like another placeholder, or if the row in `line` would fill in other
+        placeholders than the rows before it.
         """
-        used_names = {name for _, template in self._templates for name in _find_names(template) if name in names}
+        fields = {field for _, template in self._templates for field in _find_names(template)}
+        used_names = {name for field in fields if (name := find_name(field, names)) is not None}
         if self._used_names is not None and (differing_names := used_names ^ self._used_names):
             raise InvalidArgument(
                 f"line {line}: only some rows have the column {min(differing_names)!r}, which --env or --cwd uses",
@@ -57,18 +70,18 @@ class OptionTemplates:
             )
         self._used_names = used_names
 
-        # Warn about unknown names in braces that were probably meant as placeholders.
+        # Refuse unknown names in braces that were probably meant as placeholders.
         choices = ", ".join(f"{{{name}}}" for name in [*names][:30])
         for option, template in self._templates:
-            for name in (name for name in _find_names(template) if name not in names):
+            for name in (name for name in _find_names(template) if find_name(name, names) is None):
                 if find_formats([f"{{{name}}}"], names):
-                    self._warn_once(f"{{{name}}} in {option} is passed as it is: {NO_FORMATS}")
-                elif _is_placeholder_in_path(name, option, template) or _is_mistake(name, template, names):
-                    self._warn_once(f"{{{name}}} in {option} is passed as it is; you can use {choices}")
+                    raise make_unfilled_error(f"{{{name}}}", ONLY_NUMBER_FORMATS, option)
+                if _is_placeholder_in_path(name, option, template) or _is_mistake(name, template, names):
+                    raise make_unfilled_error(f"{{{name}}}", f"you can use {choices}", option)
         return bool(used_names)
 
-    def warn_of_list_placeholders(self) -> None:
-        """Warn about each placeholder in --env or --cwd, because a list fills in only the command."""
+    def refuse_list_placeholders(self) -> None:
+        """Raise InvalidArgument for a placeholder in --env or --cwd, because a list fills in only the command."""
         for option, template in self._templates:
             # The braces of a JSON value are not placeholders.
             if template != "{}" and _is_json(template):
@@ -80,10 +93,11 @@ class OptionTemplates:
                 is_of_list = FILE_PLACEHOLDER.fullmatch(text) and (not name.isdecimal() or has_placeholder([template]))
                 is_index = name == "index" or find_formats([text], ["index"])
                 if is_of_list or is_index or _is_placeholder_in_path(name, option, template):
-                    self._warn_once(
-                        f"{text} in {option} is passed as it is: a list fills in only the command, "
-                        "whereas --array and --from fill in --env and --cwd too"
-                    )
+                    example = "env NAME={} COMMAND" if option != "--cwd" else """sh -c 'cd "$1" && COMMAND' sh {}"""
+                    advice = f"a list fills in only the command, so write: {example}"
+                    # The placeholder alone would make the same one in the command literal too.
+                    literal = template if option == "--cwd" else f"{option.removeprefix('--env ')}={template}"
+                    raise make_unfilled_error(text, advice, option, literal)
 
     def fill(self, values: Mapping[str, str], line: int = 0) -> tuple[str | None, dict[str, str]]:
         """Return the directory and the variables of one job, with their placeholders replaced by `values`.
@@ -95,15 +109,22 @@ class OptionTemplates:
             return self._cwd, {name: value for name, value, _ in self._variables}
 
         # Without its first part, the path would mean the current directory or start at the root.
-        if (start := PLACEHOLDER.match(self._cwd or "")) and values.get(start[1]) == "":
+        if (start := PLACEHOLDER.match(hide_literals(self._cwd or "", self._literals))) and values.get(start[1]) == "":
             raise InvalidArgument(
                 f"line {line}: --cwd starts with {start[0]}, which is empty", "write . for the current directory"
             )
-        variables = dict(
-            (_fill(name, values), _fill(value, values)) if is_typed else (name, value)
-            for name, value, is_typed in self._variables
-        )
-        return self._cwd and _fill(self._cwd, values), variables
+
+        def fill(template: str) -> str:
+            return reveal_literals(_fill(template, values, line))
+
+        variables = {}
+        for name, value, is_typed in self._variables:
+            if is_typed:
+                name_template, value_template = self._hide(name, value)
+                variables[fill(name_template)] = fill(value_template)
+            else:
+                variables[name] = value
+        return self._cwd and fill(hide_literals(self._cwd, self._literals)), variables
 
     def describe(self, argv: list[str], cwd: str | None, variables: Mapping[str, str], as_json: bool) -> Any:
         """Return a job as --dry-run prints it: the command, and the options in which something was filled in.
@@ -126,18 +147,18 @@ class OptionTemplates:
         prefix += [f"{name}={shlex.quote(value)}" for name, value in filled_values.items()]
         return " ".join([*prefix, shlex.join(argv)])
 
-    def _warn_once(self, text: str) -> None:
-        if text not in self._warnings:
-            self._warnings.add(text)
-            self._warn(text)
+    def _hide(self, name: str, value: str) -> tuple[str, str]:
+        """Hide the literals in a variable. One may span both parts, as in `NAME={}`."""
+        hidden_name, _, hidden_value = hide_literals(f"{name}={value}", self._literals).partition("=")
+        return hidden_name, hidden_value
 
 
 def _find_names(template: str) -> Iterator[str]:
     return (match[1] for match in PLACEHOLDER.finditer(template) if match[1] is not None)
 
 
-def _fill(template: str, values: Mapping[str, str]) -> str:
-    return PLACEHOLDER.sub(lambda match: values.get(match[1], match[0]), template)
+def _fill(template: str, values: Mapping[str, str], line: int) -> str:
+    return PLACEHOLDER.sub(lambda match: match[0] if match[1] is None else fill_field(match[1], values, line), template)
 
 
 def _is_placeholder_in_path(name: str, option: str, template: str) -> bool:

@@ -1,18 +1,19 @@
 """Fills file names and cells of tables into commands, with the placeholders of GNU parallel.
 
 A value never becomes more than one word, and a placeholder is refused where a shell or another interpreter would run it
-as code.
+as code. Text that was probably meant as a placeholder, but that nothing fills in, is refused too.
 """
 
 import posixpath
 import re
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from difflib import get_close_matches
-from itertools import pairwise, product
+from itertools import pairwise, product, takewhile
 from typing import BinaryIO, Final
 
 from ...common.errors import InvalidArgument, shown
 from ...common.text.decoding import PART_BYTES, text_lines
+from .literals import make_unfilled_error, reveal_literals
 
 INLINE_LIST_MARK: Final = ":::"
 LIST_MARKS: Final = (INLINE_LIST_MARK, "::::")
@@ -20,13 +21,17 @@ NAME_BYTES: Final = 1 << 17  # The most bytes that Linux allows in one word of a
 # Matches a placeholder for an item of a list, such as {}, {2} or {1/.}. Group 1 is the number of the list, or "". Group
 # 2 is a key of PATH_TRANSFORMS, or "#" for the job's number.
 FILE_PLACEHOLDER: Final = re.compile(r"(?<!\$)\{([1-9]?)(|\.|/|//|/\.|#)\}")
-# Matches {{name}} (group 1), which escapes the braces, and {column} (group 2).
-COLUMN_PLACEHOLDER: Final = re.compile(r"\{\{(\w+)\}\}|(?<!\$)\{([^{}]+)\}")
+# Matches {{name}} (group 1), which escapes the braces, and {column} (group 2). A format in double braces, such as
+# {{seed:03d}}, belongs to the template of another program.
+COLUMN_PLACEHOLDER: Final = re.compile(r"\{\{(\w+)\}\}|(?<!\$)(?!(?<=\{)\{\w+:[^{}]*\}\})\{([^{}]+)\}")
 # Only GNU parallel has these placeholders.
 UNSUPPORTED_PLACEHOLDER: Final = re.compile(r"(?<!\$)\{(%|-\d[./]*|\d?=.*=)\}")
 # A name with a format, such as {seed:03d}. With a space after the colon, it is more likely an object of jq or YAML.
 FORMATTED_PLACEHOLDER: Final = re.compile(r"(?<![${])\{([^{}:!]+)(?:!|:(?! +[^\d ]))[^{}]*\}")
-NO_FORMATS: Final = "a placeholder cannot have a format"
+# The formats that are filled in. Those of text are left out, because a cell does not say whether it is text.
+NUMBER_FORMAT: Final = re.compile(r"0\d{1,2}|\+?\d{0,3}(d|(\.\d{1,2})?[efg])")
+ONLY_NUMBER_FORMATS: Final = "a placeholder can only have the format of a number, such as :03d or :.2f"
+INDEX_PLACEHOLDER: Final = re.compile(r"\{index\}|(?<![${])\{(index:[^{}]+)\}")
 HIDDEN_FILE: Final = re.compile(r"(^|/)\.+[^/.]+\Z")
 PATH_TRANSFORMS: Final[Mapping[str, Callable[[str], str]]] = {
     "": lambda path: path,
@@ -36,6 +41,8 @@ PATH_TRANSFORMS: Final[Mapping[str, Callable[[str], str]]] = {
     "/.": lambda path: posixpath.splitext(posixpath.basename(path))[0],
 }
 PARALLEL_PROGRAMS: Final = ("parallel", "env_parallel", "sem", "parset")  # These programs read `:::` themselves.
+# After one of these words, {} is the placeholder of find, xargs or GNU parallel.
+OTHER_TEMPLATE_STARTS: Final = ("-exec", "-execdir", "-ok", "-okdir", "xargs", *PARALLEL_PROGRAMS)
 SHELL: Final = re.compile(r"(ba|da|z|k|mk|a|c|tc|fi)?sh|su|runuser|flock|script|(python|pypy)[\d.]*")
 INTERPRETER: Final = re.compile(r"perl|ruby|node|Rscript|R|julia|lua|octave")
 # These programs start the command that follows their own arguments.
@@ -59,13 +66,40 @@ def _stands_alone(match: re.Match[str]) -> bool:
     return not match.start() or match.string[match.start() - 1] in "=/"
 
 
-def split_lists(
-    command: Sequence[str], read: Callable[[str], list[str]], appends: bool = False
-) -> tuple[list[str], list[list[str]]]:
+def refuse_without_list(argv: Sequence[str], is_piped: bool) -> None:
+    """Raise InvalidArgument if a command that has no list has a placeholder for one.
+
+    Unless stdin `is_piped`, nothing suggests a list, so the braces of an inline script are left to that script.
+    """
+    script_indexes = {
+        script_index
+        for index, word in enumerate(() if is_piped else argv)
+        for script_index in _find_script_indexes(posixpath.basename(word), argv, index)
+    }
+    for index, word in enumerate(_list_words_before(OTHER_TEMPLATE_STARTS, argv)):
+        if index not in script_indexes and has_placeholder([word]):
+            advice = "list the items after :::, or add --each-line - for a job per line of stdin"
+            raise make_unfilled_error(next(FILE_PLACEHOLDER.finditer(word))[0], advice)
+
+
+def refuse_list_marks(argv: Sequence[str]) -> None:
+    """Raise InvalidArgument if `:::` or `::::` would be passed to another program than GNU parallel."""
+    for word in _list_words_before(PARALLEL_PROGRAMS, argv):
+        if word in LIST_MARKS:
+            advice = "a list follows a command, as in gzip {} ::: *.txt, without --array, --from or --each-line"
+            raise make_unfilled_error(word, advice)
+
+
+def _list_words_before(names: Collection[str], argv: Sequence[str]) -> list[str]:
+    """Return the words of a command up to the first program or option that has one of these names."""
+    return [*takewhile(lambda word: posixpath.basename(word) not in names, argv)]
+
+
+def split_lists(command: Sequence[str], read: Callable[[str], list[str]]) -> tuple[list[str], list[list[str]]]:
     """Split `COMMAND ::: A B :::: FILE` into the command and its lists. `read` returns the list in a file.
 
-    There are no lists if the command calls GNU parallel, because `:::` is then meant for the command. Unless `appends`
-    is true, that also holds for a command without a placeholder. Raises InvalidArgument.
+    There are no lists if the command calls GNU parallel, because `:::` is then meant for the command. Raises
+    InvalidArgument.
     """
     # The command ends at the first mark.
     split_index = next((split_index for split_index, word in enumerate(command) if word in LIST_MARKS), len(command))
@@ -73,9 +107,7 @@ def split_lists(
     lists = list[list[str]]()
     marks = list[str]()
 
-    # `split_index` is 0 if there is no command to which items could be appended.
-    handles_lists = (appends and split_index) or any(map(FILE_PLACEHOLDER.search, argv))
-    if not handles_lists or any(posixpath.basename(word) in PARALLEL_PROGRAMS for word in argv):
+    if not argv or any(posixpath.basename(word) in PARALLEL_PROGRAMS for word in argv):
         return [*command], []
 
     # The mark that is added at the end reveals a last mark without items.
@@ -157,14 +189,19 @@ def expand_lists(argv: Sequence[str], lists: Sequence[Sequence[str]], warn: Warn
         0 < int(match[1] or 0) <= len(lists) for word_matches in matches_by_word for match in word_matches
     ):
         raise InvalidArgument(f"there are {len(lists)} lists", f"use only the placeholders {{1}} to {{{len(lists)}}}")
-    _warn_of_differences(argv, [match for match in placeholders if not applies(match)], lists, warn)
+    _refuse_unfilled(argv, [match for match in placeholders if not applies(match)])
+    _warn_of_hidden_file(argv, lists, warn)
 
     # If no placeholder stands for an item, append one.
     if not any(matches_by_word):
         if len(lists) > 1:
             raise InvalidArgument("the command does not use the lists", "write {1}, {2} and so on")
         if any(map(applies, placeholders)):
-            warn("each item is appended to the command, because {#} is its only placeholder")
+            # GNU parallel would drop the items here, and appending them could hand files to a command such as rm.
+            raise InvalidArgument(
+                "the command has {#}, but does not use the items",
+                "write {} where the item belongs, or number the jobs with --array and {index}",
+            )
         argv = [*argv, "{}"]
         matches_by_word = [*matches_by_word, [*FILE_PLACEHOLDER.finditer("{}")]]
 
@@ -176,18 +213,20 @@ def expand_lists(argv: Sequence[str], lists: Sequence[Sequence[str]], warn: Warn
         yield [FILE_PLACEHOLDER.sub(fill, word) for word in argv]
 
 
-def _warn_of_differences(
-    argv: Sequence[str], unfilled: Sequence[re.Match[str]], lists: Sequence[Sequence[str]], warn: Warn
-) -> None:
-    """Warn where GNU parallel would make another command. `unfilled` has the placeholders that stay as they are."""
-    # Warn about numbered placeholders that were probably meant to be filled in.
-    for word in dict.fromkeys(
-        match.string for match in unfilled if match[1] == "1" or match[2] or _stands_alone(match)
-    ):
-        warn(f"{shown(word)} is passed as it is: there is one list, and {{}} stands for its item")
-    for text in dict.fromkeys(match[0] for word in argv for match in UNSUPPORTED_PLACEHOLDER.finditer(word)):
-        hint = ": to give each command a GPU of its own, use --gpus 1" if text == "{%}" else ""
-        warn(f"{text} is passed as it is, unlike in GNU parallel{hint}")
+def _refuse_unfilled(argv: Sequence[str], unfilled: Sequence[re.Match[str]]) -> None:
+    """Raise InvalidArgument if GNU parallel would fill in more. `unfilled` has the placeholders that do not apply."""
+    for match in unfilled:
+        # Another number after text, as in a{2}, is more likely part of a regular expression.
+        if match[1] == "1" or match[2] or _stands_alone(match):
+            raise make_unfilled_error(match[0], "{} stands for the item of a single list, and {#} for the job's number")
+    for word in argv:
+        if unsupported := UNSUPPORTED_PLACEHOLDER.search(word):
+            hint = ": to give each command a GPU of its own, use --gpus 1" if unsupported[0] == "{%}" else ""
+            raise make_unfilled_error(unsupported[0], f"only GNU parallel has this placeholder{hint}")
+
+
+def _warn_of_hidden_file(argv: Sequence[str], lists: Sequence[Sequence[str]], warn: Warn) -> None:
+    """Warn if GNU parallel would remove the whole name of a hidden file."""
     # {.} and {/.} remove an extension, and a hidden file such as .bashrc has none.
     if any(match[2].endswith(".") for word in argv for match in FILE_PLACEHOLDER.finditer(word)) and (
         hidden_file := next((item for items in lists for item in items if HIDDEN_FILE.search(item)), None)
@@ -197,61 +236,111 @@ def _warn_of_differences(
 
 def find_list_placeholders(argv: Sequence[str]) -> list[str]:
     """Return the placeholders that a command has for a list, without those that are likely to mean something else."""
-    pattern = r"(?<!\$)\{(?:[#%]|1?[./]+)\}" + r"|^\{1?\}" * {"find", "xargs", *PARALLEL_PROGRAMS}.isdisjoint(argv)
-    return [*dict.fromkeys(text for word in argv for text in re.findall(pattern, word))]
+    pattern = r"(?<![${])\{(?:[#%]|1?[./]+)\}" + r"|^\{1?\}" * {"find", "xargs"}.isdisjoint(argv)
+    return [text for word in _list_words_before(PARALLEL_PROGRAMS, argv) for text in re.findall(pattern, word)]
 
 
 def find_formats(argv: Sequence[str], names: Collection[str]) -> list[str]:
     """Return the placeholders that add a format to one of these names, such as {seed:03d}."""
-    return [
-        *dict.fromkeys(match[0] for word in argv for match in FORMATTED_PLACEHOLDER.finditer(word) if match[1] in names)
-    ]
+    return [match[0] for word in argv for match in FORMATTED_PLACEHOLDER.finditer(word) if match[1] in names]
 
 
-def check_columns(argv: Sequence[str], names: Collection[str], warn: Warn, needs_column: bool = True) -> None:
+def find_name(field: str, names: Collection[str]) -> str | None:
+    """Return which of the `names` fills in the text between two braces, such as `seed` for `seed:03d`, or None."""
+    if field in names:
+        return field
+    name, _, number_format = field.rpartition(":")
+    return name if name in names and NUMBER_FORMAT.fullmatch(number_format) else None
+
+
+def fill_field(field: str, values: Mapping[str, str], line: int = 0) -> str:
+    """Return what replaces `{field}`: one of the `values`, in the field's format if it has one, or else the same text.
+
+    Raise InvalidArgument if the value does not fit the format. `line` is the row, for that error.
+    """
+    name = find_name(field, values)
+    if name is None:
+        return f"{{{field}}}"
+    if name == field:
+        return values[name]
+
+    number_format = field.rpartition(":")[2]
+    needs_integer = number_format[-1] not in "efg"
+    try:
+        return format(int(values[name]) if needs_integer else float(values[name]), number_format)
+    except ValueError as error:
+        kind = "a whole number" if needs_integer else "a number"
+        raise InvalidArgument(
+            f"line {line}: {{{field}}} needs {kind}, but the cell is {shown(values[name])}",
+            f"correct the cell, or write {{{name}}} to pass it as it is",
+        ) from error
+
+
+def check_index(argv: Sequence[str]) -> None:
+    """Raise InvalidArgument if a command for --array has a placeholder that the number does not fill in."""
+    if placeholders := find_list_placeholders(argv):
+        raise make_unfilled_error(placeholders[0], "with --array, {index} stands for the number")
+    for text in find_formats(argv, ["index"]):
+        if find_name(text[1:-1], ["index"]) is None:
+            raise make_unfilled_error(text, ONLY_NUMBER_FORMATS)
+
+
+def fill_index(argv: Sequence[str], number: str) -> list[str]:
+    """Replace each {index}, which may have a format, with the number."""
+    values = {"index": number}
+    return [INDEX_PLACEHOLDER.sub(lambda match: fill_field(match[1] or "index", values), word) for word in argv]
+
+
+def check_columns(argv: Sequence[str], names: Collection[str], needs_column: bool = True) -> None:
     """Raise InvalidArgument if the command misspells a column, would run a cell as code, or lacks a needed column.
 
     `names` are the columns. With `needs_column`, the command must use at least one. Other text in braces that looks
-    like a placeholder gets a warning.
+    like a placeholder is refused too.
     """
     placeholder_by_index = {}
     # Programs such as awk have braces in their own scripts, so an unknown name is then an error only if it looks like a
     # typo.
     has_script = any(map(PROGRAM_WITH_BRACES.search, argv))
-    names_by_normalized_name = {re.sub(r"\W", "_", name.lower()): name for name in names}
 
     for text in find_list_placeholders(argv):
         if text[1:-1] not in names:
-            warn(f"{text} is passed as it is: with --from, only the names of columns are placeholders")
+            raise make_unfilled_error(text, "with --from, only the names of columns are placeholders")
 
-    # Note the words that use a column. Refuse an unknown name, and warn of a format, a path transform or a near miss.
+    # Note the words that use a column. Refuse an unknown name.
     for index, word in enumerate(argv):
         for name in (match[2] for match in COLUMN_PLACEHOLDER.finditer(word) if match[2]):
-            if name in names:
+            if find_name(name, names) is not None:
                 placeholder_by_index[index] = f"{{{name}}}"
             elif name.isidentifier() and (not has_script or get_close_matches(name, names, 1, 0.8)):
                 raise InvalidArgument(
                     f"the command has {{{name}}}, but the columns are {', '.join(names)}",
                     f"correct the name, or write {{{{{name}}}}} to pass the braces to the command",
                 )
-            elif f"{{{name}}}" in find_formats([word], names):
-                warn(f"{{{name}}} is passed as it is: {NO_FORMATS}")
-            elif name.rstrip("./") in names:
-                warn(f"{{{name}}} is passed as it is: a cell is always used whole, as in {{{name.rstrip('./')}}}")
-            elif similar := get_close_matches(
-                re.sub(r"\W", "_", name.strip().lower()), [*names_by_normalized_name], 1, 0.8
-            ):
-                warn(f"{{{name}}} is passed as it is; for the column, write {{{names_by_normalized_name[similar[0]]}}}")
+            elif advice := _advise_on_near_miss(name, word, names):
+                raise make_unfilled_error(f"{{{name}}}", advice)
 
     if needs_column and not placeholder_by_index:
         raise InvalidArgument("the command uses no column", f"write {{{next(iter(names))}}} where the value belongs")
     _refuse_code(argv, placeholder_by_index)
 
 
-def fill_columns(argv: Sequence[str], row: Mapping[str, str]) -> list[str]:
-    """Replace each {column} with its cell, and each {{name}} with {name}."""
+def _advise_on_near_miss(field: str, word: str, names: Collection[str]) -> str:
+    """Return advice if `{field}` in `word` is a column with a wrong format, a transform or a typo, and "" otherwise."""
+    if f"{{{field}}}" in find_formats([word], names):
+        return ONLY_NUMBER_FORMATS
+    if field.rstrip("./") in names:
+        return f"a cell is always used whole, as in {{{field.rstrip('./')}}}"
+
+    names_by_normalized_name = {re.sub(r"\W", "_", name.lower()): name for name in names}
+    similar = get_close_matches(re.sub(r"\W", "_", field.strip().lower()), [*names_by_normalized_name], 1, 0.8)
+    return f"for the column, write {{{names_by_normalized_name[similar[0]]}}}" if similar else ""
+
+
+def fill_columns(argv: Sequence[str], row: Mapping[str, str], line: int = 0) -> list[str]:
+    """Replace each {column} with its cell in the row in `line`, and each {{name}} with {name}."""
+
     return [
-        COLUMN_PLACEHOLDER.sub(lambda match: f"{{{match[1]}}}" if match[1] else row.get(match[2], match[0]), word)
+        COLUMN_PLACEHOLDER.sub(lambda match: f"{{{match[1]}}}" if match[1] else fill_field(match[2], row, line), word)
         for word in argv
     ]
 
@@ -272,8 +361,8 @@ def _refuse_code(argv: Sequence[str], placeholder_by_index: Mapping[int, str]) -
             (code_index for code_index in code_indexes if code_index in placeholder_by_index), None
         ):
             raise InvalidArgument(
-                f"{program} would run {placeholder_by_index[unsafe_index]} in {shown(argv[unsafe_index])} as code, "
-                "whatever characters it has",
+                f"{program} would run {placeholder_by_index[unsafe_index]} in "
+                f"{shown(reveal_literals(argv[unsafe_index]))} as code, whatever characters it has",
                 POSITIONAL_HINT,
             )
 

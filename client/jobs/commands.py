@@ -125,15 +125,25 @@ def capture_environment() -> tuple[dict[str, Any], list[str]]:
     return job_arguments, unsendable_names
 
 
-def describe_other_executable(name: str, submitter_path: str, pool_path: str | None) -> str:
+def is_same_program(first_path: str, second_path: str) -> bool:
+    """Return whether two paths lead to the same program.
+
+    The `python` of a virtual environment is a link to the system's Python, but has other packages.
+    """
+    directories = {os.path.realpath(os.path.dirname(path)) for path in (first_path, second_path)}
+    if len(directories) == 1:
+        return True
+    is_in_environment = any(os.path.exists(os.path.join(path, os.pardir, "pyvenv.cfg")) for path in directories)
+    is_python = os.path.basename(first_path).startswith(("python", "pypy"))
+    return not (is_python and is_in_environment) and os.path.realpath(first_path) == os.path.realpath(second_path)
+
+
+def describe_other_executable(name: str, submitter_path: str, pool_path: str) -> str:
     """Return a warning if the pool finds a different executable than the submitter's shell, and "" otherwise.
 
-    The two paths are where each side finds the command `name`. Links are resolved only in their directories, because
-    the `python` of a virtual environment is a link to the system's Python.
+    The two paths are where each side finds the command `name`.
     """
-    if pool_path is None or os.path.realpath(os.path.dirname(pool_path)) == os.path.realpath(
-        os.path.dirname(submitter_path)
-    ):
+    if is_same_program(submitter_path, pool_path):
         return ""
     return (
         f"the pool runs {pool_path} for `{name}`, but your shell would run {submitter_path}: "

@@ -16,12 +16,12 @@ TIME_PLACEHOLDER: Final = re.compile(
 JOB_TEMPLATE: Final = re.compile(r"""(?<!\$)\{ ?\w+(?:[:!.][^{}]{0,30})? ?\}|(?<![\w./-])r?fr?["']|\.format\(""")
 
 
-def find_time_placeholder(body: bytes) -> str | None:
-    """Return the first placeholder for a time that nothing is likely to fill in, or None."""
+def find_time_placeholders(body: bytes) -> Iterator[str]:
+    """Yield the placeholders for a time that nothing is likely to fill in."""
     # Most bodies have no placeholder at all, and need not be unpacked.
     whole_text = body.decode(errors="replace")
     if not TIME_PLACEHOLDER.search(whole_text):
-        return None
+        return
 
     try:
         arguments = unpack(body)
@@ -30,9 +30,8 @@ def find_time_placeholder(body: bytes) -> str | None:
 
     for text in _iterate_texts(arguments):
         # Ignore a string that looks like a template even without its time placeholders, since the job fills it in.
-        if (match := TIME_PLACEHOLDER.search(text)) and not JOB_TEMPLATE.search(TIME_PLACEHOLDER.sub("", text)):
-            return match[0]
-    return None
+        if not JOB_TEMPLATE.search(TIME_PLACEHOLDER.sub("", text)):
+            yield from TIME_PLACEHOLDER.findall(text)
 
 
 def _iterate_texts(arguments: Any) -> Iterator[str]:

@@ -2,6 +2,7 @@
 
 import json
 import os
+import shlex
 from pathlib import Path
 
 import pytest
@@ -22,7 +23,12 @@ def dry_run(*words, table="index,my dir\n7,a b\n", as_json=False):
 @pytest.mark.parametrize("jobs", [ARRAY, TABLE])
 @pytest.mark.parametrize(
     ("typed", "filled"),
-    [("{index}", "7"), ('{"a":{"b":{index}}}', '{"a":{"b":7}}'), ("${index}{{index}}{index}", "${index}{{index}}7")],
+    [
+        ("{index}", "7"),
+        ("{index:03d}", "007"),
+        ('{"a":{"b":{index}}}', '{"a":{"b":7}}'),
+        ("${index}{{index}}{index}", "${index}{{index}}7"),
+    ],
 )
 def test_a_placeholder_in_a_variable_is_filled_in(jobs, typed, filled):
     done = dry_run(*jobs, "--env", f"SEED={typed}", "./simulate", as_json=True)
@@ -60,7 +66,7 @@ def test_a_dry_run_shows_what_was_filled_in():
 
 
 @pytest.mark.parametrize(
-    ("words", "warning"),
+    ("words", "placeholder"),
     [
         (["--env", "A={}", "s", "{}", ":::", "a", "b"], "{} in --env A"),
         (["--cwd", "out/{/.}", "s", "{}", ":::", "a", "b"], "{/.} in --cwd"),
@@ -68,7 +74,7 @@ def test_a_dry_run_shows_what_was_filled_in():
         (["--env", "A={#}", *ARRAY, "s"], "{#} in --env A"),
         (["--env", "A=x{Index}", *TABLE, "s", "{index}"], "{Index} in --env A"),
         (["--env", "A={seed}", *TABLE, "s", "{index}"], "{seed} in --env A"),
-        (["--env", "A=run_{index:03d}.csv", *ARRAY, "s"], "{index:03d} in --env A"),
+        (["--env", "A=run_{index:>3}.csv", *ARRAY, "s"], "{index:>3} in --env A"),
         (["--env", "A=-n {my dir!r}", *TABLE, "s", "{index}"], "{my dir!r} in --env A"),
         (["--env", "A=-n {index:03d}", "s", "{}", ":::", "a"], "{index:03d} in --env A"),
         (["--env", "A=run_{sample}.txt", *TABLE, "s", "{index}"], "{sample} in --env A"),
@@ -76,19 +82,24 @@ def test_a_dry_run_shows_what_was_filled_in():
         (["--cwd", "run_{i}", *ARRAY, "s"], "{i} in --cwd"),
         (["--cwd", "{}", *ARRAY, "s"], "{} in --cwd"),
         (["--cwd", "my run {i}", "s", "{}", ":::", "a"], "{i} in --cwd"),
-        ([*ARRAY, "s", "run_{index:03d}"], "{index:03d}"),
+        ([*ARRAY, "s", "run_{index:>3}"], "{index:>3}"),
         ([*TABLE, "s", "{index}", "{my dir:s}"], "{my dir:s}"),
     ],
 )
-def test_a_placeholder_that_stays_gets_one_warning(words, warning):
-    assert dry_run(*words).stderr.count(f"warning: {warning} is passed as it is") == 1
+def test_a_placeholder_that_would_stay_is_refused_unless_it_is_literal(words, placeholder):
+    with pytest.raises(InvalidArgument) as refusal:
+        dry_run(*words)
+    assert refusal.value.message == f"{placeholder} would be passed as it is"
+
+    escape = shlex.split(refusal.value.hint.rpartition(", add ")[2])
+    assert dry_run(*escape, *words).stderr.endswith("would be submitted\n")
 
 
 @pytest.mark.parametrize(
     ("option", "table", "error"),
     [
         ("--env=A={b}", '{"a": 1, "b": 2}\n{"a": 1}\n', "line 2: only some rows have the column 'b'"),
-        ("--env=A={b}", '{"a": 1}\n{"a": 1, "b": 2}\n', "line 2: only some rows have the column 'b'"),
+        ("--env=A=-n {b}", '{"a": 1}\n{"a": 1, "b": 2}\n', "line 2: only some rows have the column 'b'"),
         ("--cwd={b}/out", "a,b\n1,x\n2,\n", "line 3: --cwd starts with {b}, which is empty"),
     ],
 )

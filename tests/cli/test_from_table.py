@@ -177,7 +177,7 @@ def test_placeholders_are_those_of_gnu_parallel():
     assert [*read_list_items(io.BytesIO(b"a\nb\0c\0"), "list", True)] == ["a\nb", "c"]
 
 
-@pytest.mark.parametrize("command", [["parallel", "gzip", "{}", ":::", "a"], ["echo", ":::"], ["find", "-exec", "{}"]])
+@pytest.mark.parametrize("command", [["parallel", "gzip", "{}", ":::", "a"], ["find", "-exec", "{}"]])
 def test_commands_of_earlier_releases_stay_literal(command):
     assert split_lists(command, None) == (command, [])
 
@@ -212,7 +212,7 @@ def test_a_file_name_may_follow_a_script(words):
 
 def test_columns_are_filled_in_and_other_braces_stay():
     words = ["awk", "{print}", "${sigma}", "s={sigma}", "{{sigma}}"]
-    check_columns(words, ["sigma"], pytest.fail)
+    check_columns(words, ["sigma"])
     assert fill_columns(words, {"sigma": "1"}) == ["awk", "{print}", "${sigma}", "s=1", "{sigma}"]
     for wrong, said in (
         (["s", "{sigm}"], "the columns are sigma"),
@@ -220,7 +220,7 @@ def test_columns_are_filled_in_and_other_braces_stay():
         (["sh", "-c", "{sigma}"], "code"),
     ):
         with pytest.raises(InvalidArgument, match=said):
-            check_columns(wrong, ["sigma"], pytest.fail)
+            check_columns(wrong, ["sigma"])
 
 
 def test_the_values_of_a_data_frame_or_json_get_the_annotated_types():
@@ -381,30 +381,6 @@ def test_the_zero_that_stands_for_an_uncalculated_formula_is_refused(tmp_path):
                 changed.writestr(name, data.replace(b"fullCalcOnLoad", wish))
         with pytest.raises(InvalidArgument, match="B2 has a formula") if is_refused else nullcontext():
             assert [*read_table(path).lines] == [(2, ["1", "0"])]
-
-
-@pytest.mark.parametrize(
-    ("words", "command", "warning"),
-    [
-        ("grep -E a{1} {}", "grep -E a{1} d/f.c", "'a{1}' is passed as it is"),
-        ("grep -E a{2} {}", "grep -E a{2} d/f.c", ""),
-        ("grep -E a{1}", "grep -E a{1} d/f.c", "'a{1}' is passed as it is"),
-        ("cp {1} x{1}", "cp d/f.c xd/f.c", ""),
-        ("cp {} {1.}", "cp d/f.c d/f", ""),
-        ("run {%} {}", "run {%} d/f.c", "--gpus 1"),
-        ("run {#}", "run 1 d/f.c", "is appended"),
-    ],
-)
-def test_a_placeholder_that_differs_from_gnu_parallel_gets_a_warning(capsys, words, command, warning):
-    assert expanded(*words.split(), ":::", "d/f.c") == [command.split()]
-    said = capsys.readouterr().out
-    assert warning in said if warning else not said
-
-
-def test_a_column_that_is_spelled_differently_gets_a_warning():
-    said = []
-    check_columns(["train", "{n}", "{learning-rate}"], ["n", "learning_rate"], said.append)
-    assert said == ["{learning-rate} is passed as it is; for the column, write {learning_rate}"]
 
 
 def test_strings_survive_our_own_csv_and_a_workbook(read):

@@ -25,6 +25,7 @@ LINES = [
     *(f"echo {place} ::: {NAMES}" for place in ("{}", "{.}", "{/}", "{//}", "{/.}", "{1}", "{1.}", "{1/}", "{1//}")),
     *(f"cat {{}} ::: {name}" for name in ("latin", "long", "random", "wide", "fake", "empty", "d/e.tar.gz")),
     "echo {1/.} ::: d/e.tar.gz", "echo {#} {} ::: a b c", "echo x{}y {}{} ::: a b", "echo --in={1} ::: a",
+    "echo ::: a b",
     "echo {} {1.}.png ::: a.jpg", "echo {1} {2} ::: a b ::: 1 2", "echo {2}/{1.} {#} ::: a.c b.c ::: x y",
     "echo {} :::: list", "echo {1}-{2} :::: list numbers", "echo {1} {2} ::: a b :::: numbers",
     "echo {2} {1} :::: numbers ::: a b", "echo {} :::: - <list", "echo {} ::: '' a", "echo --mode eval {} ::: a",
@@ -32,7 +33,7 @@ LINES = [
     "grep -E 'o+$' {} ::: a.txt", "awk '{print $1}' {} ::: a.txt", "printf '%s|' {} ::: a b",
     "sh -c 'cat \"$1\" >&2' sh {} ::: long latin",
 ]  # fmt: skip
-ONLY_LOCAL = ["cat {} <list", "echo <list", "echo ::: a b", "-0 echo {} <nulls"]
+ONLY_LOCAL = ["cat {} <list", "echo <list", "-0 echo {} <nulls"]
 
 
 @pytest.fixture(scope="module")
@@ -110,9 +111,10 @@ def test_an_output_arrives_while_later_jobs_are_still_running(files):
     assert shell(files, line)[:2] == (0, b"2\n")
 
 
-def test_a_forgotten_list_gets_a_warning(files):
-    assert b"--each-line -" in shell(files, f"ls | {job_run(files, '--dry-run')} touch {{}}.done")[2]
-    assert b"warning" not in shell(files, f"ls | {job_run(files, '--dry-run')} grep 'a{{1}}' a.txt")[2]
+def test_a_forgotten_list_is_refused(files):
+    code, _, stderr = shell(files, f"ls | {job_run(files, '--dry-run')} touch {{}}.done")
+    assert (code, b"--each-line -" in stderr) == (2, True)
+    assert shell(files, f"ls | {job_run(files, '--dry-run')} grep 'a{{1}}' a.txt")[0] == 0
 
 
 @pytest.mark.long_except("--wait")
@@ -142,15 +144,3 @@ def test_a_process_substitution_finishes_and_a_killed_background_process_is_repo
     run = job_run(files, "--wait")
     assert shell(files, f"{run} bash -c 'seq 300000 | tee >(sort -nr | sed -n 1p >&2) >/dev/null'")[2] == b"300000\n"
     assert b"background processes were killed" in shell(files, f"{run} sh -c 'sleep 600 &'")[2]
-
-
-@pytest.mark.long_except("--array=1-2-echo {#}-{index}")
-@pytest.mark.parametrize(
-    ("option", "words", "warning"),
-    [
-        ("--array=1-2", "echo {#}", b"{index}"),
-        ("--from=-", "cp {f} {f.}", b"whole"),
-    ],
-)
-def test_a_command_that_probably_means_something_else_gets_a_warning(files, option, words, warning):
-    assert warning in shell(files, f"printf 'f\\na\\n' | {job_run(files, f'--dry-run {option}')} {words}")[2]

@@ -156,8 +156,8 @@ def test_the_directory_the_variables_and_the_index_identify_a_command():
     Path("state").mkdir()
     Path("state/data").write_text("mine")
     for options, expected in [
-        ("--array 1-2 --env A=1 --env B=2 --once x", ["1", "2"]),
-        ("--array 2-3 --env B=2 --env A=1 --once x --max-failures 2 --env-all", ["3"]),
+        ("--array 1-2 --env A=1 --env B=2", ["1", "2"]),
+        ("--array 2-3 --env B=2 --env A=1 --max-failures 2 --env-all", ["3"]),
         ("--array 2 --env A=1 --env B=3", ["2"]),
         ("--array 2 --env A=1 --env B=3 --cwd state", ["2"]),
     ]:
@@ -182,7 +182,7 @@ def test_a_list_that_was_saved_on_windows_has_the_same_commands():
 def test_options_that_cannot_work_are_reported(options):
     Path("file").touch()
     code, _, stderr = run(*PENSTOCK, "job", "run", *options.split(), "true")
-    assert (code == 0, b"--resume" in stderr, os.listdir()) == ("--once" in options, True, ["file"])
+    assert (code, b"--resume" in stderr, os.listdir()) == (2, True, ["file"])
 
 
 @pytest.mark.long
@@ -201,7 +201,7 @@ def test_results_and_long_outputs_are_kept_for_months():
 @pytest.mark.parametrize(
     "words",
     ["--resume --dry-run -- rm {}", "--cwd --dry-run rm {}", "--resume --keep-output rm {}", "--resume --dryrun rm {}",
-     "--resume rm {}", "--resume rm ./{}"],
+     "--resume -- rm {}", "--resume rm {}", "--resume rm ./{}"],
 )  # fmt: skip
 def test_an_option_without_its_value_runs_nothing(words):
     Path("data.txt").touch()

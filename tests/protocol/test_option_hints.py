@@ -3,7 +3,6 @@
 import asyncio
 import copy
 import inspect
-import json
 import pickle
 import re
 import shlex
@@ -129,6 +128,8 @@ COMMAND_GUESSES = [
     ("job run --cpus-per-task 3 -- true", "use --cores instead"),
     ("job run --mem 1G -- true", "use --memory instead"),
     ("job run --dependency a/1 -- true", "use --after instead"),
+    ("job run --ranks 2 --dry-run -- true", "mpiexec -n N"),
+    ("job run --timeout 60 --local --dry-run -- true", "use --time-limit"),
     ("job run --time_limit 1 -- true", "use --time-limit instead"),
     ("job submit work --eta 08:00", "use --at instead"),
     ("up -n 4", "use --ranks instead"),
@@ -161,8 +162,6 @@ def test_a_guess_on_the_command_line_gets_the_right_name(capsys, line, advice):
 @pytest.mark.parametrize(
     ("line", "advice"),
     [
-        ("job run --ranks 2 --dry-run -- true", "mpiexec -n N"),
-        ("job run --timeout 60 --local --dry-run -- true", "use --time-limit"),
         ("job run --timeout 60 --dry-run -- true", None),
         ("job run --timeout 60 --wait --dry-run -- true", None),
         ("job run --timeout 60 --time-limit 60 --dry-run -- true", None),
@@ -177,7 +176,7 @@ def test_a_guess_that_is_accepted_only_warns(names, capsys, line, advice):
 
 
 @pytest.mark.parametrize(
-    ("text", "is_warned"),
+    ("text", "is_refused"),
     [
         ("{date}", True),
         ("in/{{ ds }}.csv", True),
@@ -190,19 +189,31 @@ def test_a_guess_that_is_accepted_only_warns(names, capsys, line, advice):
         ('print("{today}".format(today=1))', False),
     ],
 )
-def test_a_time_placeholder_in_a_schedule_stays_with_a_warning(names, caplog, text, is_warned):
+def test_a_time_placeholder_in_a_schedule_is_refused(names, text, is_refused):
     schedules = names["client"].schedules
-    schedules.add("report", "mail", {"day": text}, every="1d", replace=True)
-    assert text.encode() in schedules.get("report").body
-    assert ("current_job().due" in caplog.text) == is_warned
+    if is_refused:
+        with pytest.raises(InvalidArgument, match=r"current_job\(\)\.due"):
+            schedules.add("refused", "new", {"day": text}, every="1d", create=True)
+        assert "refused" not in [schedule.name for schedule in schedules.list()]
+        assert "new" not in [queue.name for queue in names["client"].list_queues()]
+    else:
+        schedules.add("report", "mail", {"day": text}, every="1d", replace=True)
+        assert text.encode() in schedules.get("report").body
 
 
-@pytest.mark.parametrize("as_json", [False, True])
-def test_the_warning_of_a_time_placeholder_has_the_form_of_the_command_line(names, capsys, as_json):
-    line = """schedule add a --queue mail --every 1d --replace --args '{"days": ["{date}"], "log": "{level}"}'"""
-    assert run(["--endpoint", names["broker"].endpoints[0], *shlex.split(line), *["--json"] * as_json]) == 0
-    [warning] = [line for line in capsys.readouterr().err.splitlines() if "{date}" in line]
-    assert "warning" in json.loads(warning) if as_json else warning.startswith("warning: ")
+def test_a_schedule_keeps_a_placeholder_that_is_literal_or_already_stored(names, capsys):
+    line = """schedule add dated --queue mail --every 1d --replace --args '{"days": ["{date}"], "log": "{level}"}'"""
+    words = ["--endpoint", names["broker"].endpoints[0], *shlex.split(line)]
+    assert run(words) == 2
+    assert "if --literal is '{date}'" in capsys.readouterr().err
+    assert run([*words, "--literal", "{date}"]) == 0
+
+    schedules = names["client"].schedules
+    schedules.add("dated", "mail", {"days": ["{date}"]}, every="2d", replace=True)
+    with pytest.raises(InvalidArgument, match=r"would get \{hour\}"):
+        schedules.add("dated", "mail", {"days": ["{date}/{hour}"]}, every="2d", replace=True)
+    schedules.add("dated", "mail", {"days": ["{date}/{hour}"]}, every="2d", replace=True, literal="{hour}")
+    assert b"{date}/{hour}" in schedules.get("dated").body
 
 
 def test_a_body_that_starts_with_a_dash_is_not_taken_for_a_command(capsys):

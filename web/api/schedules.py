@@ -8,6 +8,7 @@ from ...client.jobs.schedules import ScheduleOptions
 from ...client.jobs.written import mark_as_text
 from ...client.types.info import ScheduleInfo
 from ...protocol.digits import parse_exactly
+from ...protocol.kinds import ListOf, Text
 from ...protocol.operations import OPERATIONS
 from ..access import Caller
 from .answers import Api, Page, page_of
@@ -24,6 +25,7 @@ FIELDS: Final = {
     **{name: kind for name, kind in JOB_OPTIONS.items() if name.removesuffix("_ms") in ScheduleOptions.__annotations__},
     "args": JSON_VALUE,
     "task": JOB_OPTIONS["task"],
+    "literal": ListOf(Text(), 100, 0),
 }
 
 
@@ -46,7 +48,8 @@ async def put_schedule(
     """Create or replace a schedule.
 
     The broker creates a job with the arguments `args` each time the schedule is due. Give either a `cron` expression,
-    which uses the time zone `tz`, or an interval `every_ms`.
+    which uses the time zone `tz`, or an interval `every_ms`. A placeholder for a time in `args`, such as `{date}`, is
+    refused unless the list `literal` has it.
     """
     options = for_client(schedule)
     options["args"] = parse_exactly(await request.body()).get("args")  # FastAPI has read the numbers as floats.

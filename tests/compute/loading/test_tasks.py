@@ -230,10 +230,8 @@ def test_a_command_gets_only_the_variables_that_are_sent_and_listings_mask_them(
     whole = desk.run(*masked, *run, "--wait", "--env-all", "--", "sh", "-c", line)
     assert whole.stdout.split() == ["s3cret", "7", "1", "pool", "-", "-", "0027"]
     path = f"{desk.directory}/project/bin:{desk.environment['PATH']}"
-    assert "add --env PATH" in desk.penstock(*run, "--", "sh", "-c", "true", PATH=path).stderr
+    assert "add --env PATH" in desk.penstock(*run, "--", "sh", "-c", "true", PATH=path, code=2).stderr
     assert desk.penstock(*run, "--wait", "--env=PATH", "--", "sh", PATH=path).stdout == "project\n"
-    desk.client.job(f"{desk.queue}/2").wait(60)
-    assert "add --env PATH" in desk.client.job(f"{desk.queue}/2").describe().lines[0]
     shown = json.loads(desk.penstock("job", "show", f"{desk.queue}/0", "--json").stdout)
     assert shown["arguments"]["env"] == {"DATA": "***"}
     assert desk.client.search_jobs(desk.queue, newest=False, arguments=True).jobs[0].arguments["env"] == {"DATA": "***"}
