@@ -161,7 +161,7 @@ def test_the_directory_the_variables_and_the_index_identify_a_command():
         ("--array 2 --env A=1 --env B=3", ["2"]),
         ("--array 2 --env A=1 --env B=3 --cwd state", ["2"]),
     ]:
-        words = ["sh", "-c", 'echo $PENSTOCK_JOB_INDEX >>"$(echo $0)an"', os.path.abspath("r")]
+        words = ["sh", "-c", 'echo $PENSTOCK_JOB_INDEX >>"$(echo ${0%X})"', os.path.abspath("ranX")]
         assert (run(*RESUME, *options.split(), *words)[0], ran()) == (0, expected)
     assert Path("state/data").read_text() == "mine"
     assert Path("state/penstock-study").stat().st_mode & 0o077 == 0

@@ -28,6 +28,7 @@ DIFFERENT = re.compile(r"[\"']/proc\b|\bos\.(fsync|fdatasync|killpg|sched_getaff
 ALLOWED = {
     "compute/process/program_runner.py",  # It imports nothing of Penstock, and has its own branches.
     "compute/process/read_files.py",  # It only ignores the files in /proc.
+    "compute/rank/hook_inputs.py",  # It does so too.
     "compute/process/unflushed.py",  # It only ignores one file in /proc.
     "cli/local/hiding.py",  # These two are refused on other systems.
     "cli/bench/cases.py",
