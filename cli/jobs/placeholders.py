@@ -6,7 +6,9 @@ as code. Text that was probably meant as a placeholder, but that nothing fills i
 
 import posixpath
 import re
+import shlex
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from decimal import Decimal
 from difflib import get_close_matches
 from itertools import pairwise, product, takewhile
 from typing import BinaryIO, Final
@@ -26,8 +28,8 @@ FILE_PLACEHOLDER: Final = re.compile(r"(?<!\$)\{([1-9]?)(|\.|/|//|/\.|#)\}")
 COLUMN_PLACEHOLDER: Final = re.compile(r"\{\{(\w+)\}\}|(?<!\$)(?!(?<=\{)\{\w+:[^{}]*\}\})\{([^{}]+)\}")
 # Only GNU parallel has these placeholders.
 UNSUPPORTED_PLACEHOLDER: Final = re.compile(r"(?<!\$)\{(%|-\d[./]*|\d?=.*=)\}")
-# A name with a format, such as {seed:03d}. With a space after the colon, it is more likely an object of jq or YAML.
-FORMATTED_PLACEHOLDER: Final = re.compile(r"(?<![${])\{([^{}:!]+)(?:!|:(?! +[^\d ]))[^{}]*\}")
+# A name with a format, such as {seed:03d}. With a space or a path after the colon, it is an object of jq or YAML.
+FORMATTED_PLACEHOLDER: Final = re.compile(r"(?<![${])\{([^{}:!]+)(?:!|:(?! +[^\d ]|\.[^\W\d]))[^{}]*\}")
 # The formats that are filled in. Those of text are left out, because a cell does not say whether it is text.
 NUMBER_FORMAT: Final = re.compile(r"0\d{1,2}|\+?\d{0,3}(d|(\.\d{1,2})?[efg])")
 ONLY_NUMBER_FORMATS: Final = "a placeholder can only have the format of a number, such as :03d or :.2f"
@@ -69,17 +71,29 @@ def _stands_alone(match: re.Match[str]) -> bool:
 def refuse_without_list(argv: Sequence[str], is_piped: bool) -> None:
     """Raise InvalidArgument if a command that has no list has a placeholder for one.
 
-    Unless stdin `is_piped`, nothing suggests a list, so the braces of an inline script are left to that script.
+    The braces of an inline script are left to that script, unless stdin `is_piped` and a shell has no use for them.
     """
-    script_indexes = {
-        script_index
-        for index, word in enumerate(() if is_piped else argv)
-        for script_index in _find_script_indexes(posixpath.basename(word), argv, index)
-    }
+    scripts = _find_scripts(argv)
     for index, word in enumerate(_list_words_before(OTHER_TEMPLATE_STARTS, argv)):
-        if index not in script_indexes and has_placeholder([word]):
+        is_left = index in scripts and (not is_piped or _has_own_braces(scripts[index], word))
+        if not is_left and has_placeholder([word]):
             advice = "list the items after :::, or add --each-line - for a job per line of stdin"
             raise make_unfilled_error(next(FILE_PLACEHOLDER.finditer(word))[0], advice)
+
+
+def _find_scripts(argv: Sequence[str]) -> dict[int, str]:
+    """Map the index of each inline script to the name of its interpreter."""
+    programs = enumerate(map(posixpath.basename, argv))
+    return {index: name for position, name in programs for index in _find_script_indexes(name, argv, position)}
+
+
+def _has_own_braces(interpreter: str, script: str) -> bool:
+    """Return whether braces may belong to an inline script. A shell passes them only to programs such as find."""
+    return _is_language(interpreter) or not {*script.split()}.isdisjoint(OTHER_TEMPLATE_STARTS)
+
+
+def _is_language(interpreter: str) -> bool:
+    return interpreter.startswith(("python", "pypy")) or INTERPRETER.fullmatch(interpreter) is not None
 
 
 def refuse_list_marks(argv: Sequence[str]) -> None:
@@ -216,8 +230,9 @@ def expand_lists(argv: Sequence[str], lists: Sequence[Sequence[str]], warn: Warn
 def _refuse_unfilled(argv: Sequence[str], unfilled: Sequence[re.Match[str]]) -> None:
     """Raise InvalidArgument if GNU parallel would fill in more. `unfilled` has the placeholders that do not apply."""
     for match in unfilled:
-        # Another number after text, as in a{2}, is more likely part of a regular expression.
-        if match[1] == "1" or match[2] or _stands_alone(match):
+        # Another number after text, as in a{2}, is more likely part of a regular expression. So is [0-9]{1}.
+        is_first_list = match[1] == "1" and not match.string.endswith(("]", ")", "\\d", "\\w"), 0, match.start())
+        if is_first_list or match[2] or _stands_alone(match):
             raise make_unfilled_error(match[0], "{} stands for the item of a single list, and {#} for the job's number")
     for word in argv:
         if unsupported := UNSUPPORTED_PLACEHOLDER.search(word):
@@ -236,7 +251,8 @@ def _warn_of_hidden_file(argv: Sequence[str], lists: Sequence[Sequence[str]], wa
 
 def find_list_placeholders(argv: Sequence[str]) -> list[str]:
     """Return the placeholders that a command has for a list, without those that are likely to mean something else."""
-    pattern = r"(?<![${])\{(?:[#%]|1?[./]+)\}" + r"|^\{1?\}" * {"find", "xargs"}.isdisjoint(argv)
+    programs = map(posixpath.basename, argv)
+    pattern = r"(?<![${])\{(?:[#%]|1?[./]+)\}" + r"|^\{1?\}" * {"find", "xargs"}.isdisjoint(programs)
     return [text for word in _list_words_before(PARALLEL_PROGRAMS, argv) for text in re.findall(pattern, word)]
 
 
@@ -267,6 +283,8 @@ def fill_field(field: str, values: Mapping[str, str], line: int = 0) -> str:
     number_format = field.rpartition(":")[2]
     needs_integer = number_format[-1] not in "efg"
     try:
+        if number_format[-1] == "f" and values[name].lstrip("-").isdecimal():  # A float would lose digits.
+            return format(Decimal(values[name]), number_format)
         return format(int(values[name]) if needs_integer else float(values[name]), number_format)
     except ValueError as error:
         kind = "a whole number" if needs_integer else "a number"
@@ -283,6 +301,12 @@ def check_index(argv: Sequence[str]) -> None:
     for text in find_formats(argv, ["index"]):
         if find_name(text[1:-1], ["index"]) is None:
             raise make_unfilled_error(text, ONLY_NUMBER_FORMATS)
+    for index, interpreter in _find_scripts(argv).items():
+        if _is_language(interpreter) and (formats := find_formats([argv[index]], ["index"])):
+            raise InvalidArgument(
+                f"{formats[0]} could belong to the script of {interpreter}, or stand for the job's number",
+                f"pass the number as an argument after the script, or add --literal {shlex.quote(formats[0])}",
+            )
 
 
 def fill_index(argv: Sequence[str], number: str) -> list[str]:

@@ -7,10 +7,10 @@ from typing import Any, Final
 from ...common.errors import ProtocolError
 from ...protocol.values import unpack
 
-# After a dollar sign, the name is a shell's variable.
+# After a dollar sign, the name is a shell's variable. Before ": " or ":.", it is a key in jq or YAML.
 TIME_PLACEHOLDER: Final = re.compile(
     r"(?i)(?<![${])\{\{? ?(?:(?:\w{1,20}_)?(?:date|time|datetime|timestamp)|ds|ds_nodash|ts|due|now|today|yesterday"
-    r"|year|month|day|hour|minute|second)(?::[ -z]{1,30})? ?\}\}?"
+    r"|year|month|day|hour|minute|second)(?::[!-\-/-z][ -z]{0,29})? ?\}\}?"
 )
 # A text with another field, or with Python's formatting, is a template that the job fills in itself.
 JOB_TEMPLATE: Final = re.compile(r"""(?<!\$)\{ ?\w+(?:[:!.][^{}]{0,30})? ?\}|(?<![\w./-])r?fr?["']|\.format\(""")

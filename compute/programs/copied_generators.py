@@ -5,10 +5,10 @@ The first worker that draws from its copy for a program *owns* the generator, an
 
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterable
 from hashlib import sha256
 from pathlib import Path
-from types import CodeType, FunctionType
+from types import FunctionType
 from typing import Any, Final, NamedTuple
 
 from ...common.errors import InvalidArgument
@@ -18,13 +18,9 @@ from ..tasks.current_job import Running
 
 PAUSE_FACTOR: Final = 200  # The globals are searched again after this many times the duration of a search.
 ENTRIES_MAX: Final = 1_000
+ITEMS_MAX: Final = 100  # Larger containers are not searched.
 PROBLEM: Final = "several workers draw the same numbers from copies of the generator {}"
 REMEDY: Final = "pass a seed to each call, and create the generator there, as in `rng = default_rng([42, index])`"
-# The attribute that leads to the wrapped function, by the name of the wrapper's class.
-_INNER_ATTRIBUTES: Final = {
-    **dict.fromkeys(("function", "staticmethod", "classmethod", "_lru_cache_wrapper", "Task"), "__wrapped__"),
-    **dict.fromkeys(("partial", "cached_property"), "func"),
-}
 
 
 class Copy(NamedTuple):
@@ -37,11 +33,6 @@ class Copy(NamedTuple):
     generator: Any
     first_digest: bytes
     fills_cache: bool
-
-
-class _Function(NamedTuple):
-    code: CodeType
-    is_cached: bool
 
 
 type Watched = list[tuple[Copy, bytes]]  # Each copy has the digest of its state before a call.
@@ -70,29 +61,27 @@ class CopiedGenerators:
         return [(copy, _digest(copy.generator)) for copy in copies if (program, id(copy.generator)) not in self._owned]
 
     def _search(self, function: Any) -> list[Copy]:
-        """Return the generators in the user's globals, except those that some function may seed again."""
-        from ...capture.objects.contents import is_generator  # Many pools never need these modules.
-        from ...capture.objects.generators import STATE_SETTERS
-        from ...capture.state.reach import uses_of
+        """Return the generators in the user's globals, except those that the call may seed again."""
+        from ...capture.objects.contents import is_generator  # Many pools never need this module.
 
         user_modules = {"__main__", *modules.frozen}
-        variables = [
-            item for module in sorted(user_modules) for item in _list_variables(module, user_modules, is_generator)
-        ]
-        generators = [(name, value) for name, value in variables if is_generator(value)]
+        namespaces = (modules.attributes_of(sys.modules.get(module)).copy() for module in sorted(user_modules))
+        variables = [item for namespace in namespaces for item in namespace.items() if not item[0].startswith("__")]
+        roots = [*variables, ("the function", function)]
+        parts = (part for name, value in roots for part in _list_parts(name, value, user_modules))
+        generators = [(name, value) for name, value in (*variables, *parts) if is_generator(value)]
         if not generators:
             return []
+        from .reseeding import CalledCode
 
-        functions = [*_list_functions([function, *(value for _, value in variables)], user_modules)]
+        code = CalledCode(function, variables, user_modules)
+        names = {id(generator): name for name, generator in reversed(generators)}
+        seeded = {id(generator) for name, generator in generators if code.may_seed(name.rpartition(".")[2])}
         copies = {}
         for name, generator in generators:
-            short_name = name.rpartition(".")[2]
-            users = [user for user in functions if short_name in uses_of(user.code).names]
-            if any(STATE_SETTERS & uses_of(user.code).names for user in users):
+            if id(generator) in seeded or name != names[id(generator)]:  # A generator may have several names.
                 continue
-            fills_cache = bool(users) and all(
-                user.is_cached or uses_of(user.code).written - {short_name} for user in users
-            )
+            fills_cache = code.fills_cache(name.rpartition(".")[2])
             known = self._copies.get(id(generator))
             first_digest = _digest(generator) if known is None else known.first_digest
             copies[id(generator)] = Copy(name, generator, first_digest, fills_cache)
@@ -135,29 +124,19 @@ copied_generators: Final = CopiedGenerators()
 def _digest(generator: Any) -> bytes:
     from ...capture.state.seeds import digest_of_generators
 
-    return digest_of_generators([generator])
+    seed_sequence = getattr(getattr(generator, "bit_generator", None), "seed_seq", None)
+    return digest_of_generators([generator]) + b"%d" % getattr(seed_sequence, "n_children_spawned", 0)
 
 
-def _list_variables(module: str, user_modules: set[str], is_generator: Callable[[Any], bool]) -> list[tuple[str, Any]]:
-    """Return the globals of a module, and as "name.attribute" the generators in instances of the user's classes."""
-    variables = [*modules.attributes_of(sys.modules.get(module)).items()]
-    for name, value in [*variables]:
-        cls = type(value)
-        if cls.__module__ in user_modules and cls.__dictoffset__:  # The offset is nonzero if there is a `__dict__`.
-            variables += [(f"{name}.{key}", part) for key, part in vars(value).items() if is_generator(part)]
-    return variables
-
-
-def _list_functions(values: list[Any], user_modules: set[str]) -> Iterator[_Function]:
-    """Yield the functions among these values and the methods of the user's classes, without their decorators.
-
-    `__init__` is left out, because it has run before the calls.
-    """
-    classes = {cls for value in values for cls in (value, type(value)) if issubclass(type(cls), type)}
-    methods = [method for cls in classes if cls.__module__ in user_modules for method in vars(cls).values()]
-    for value in *values, *methods:
-        kind = type(value).__name__
-        inner = getattr(value, _INNER_ATTRIBUTES[kind], None) if kind in _INNER_ATTRIBUTES else None
-        for function in value, inner:
-            if type(function) is FunctionType and function.__name__ != "__init__":
-                yield _Function(function.__code__, kind in ("_lru_cache_wrapper", "cached_property"))
+def _list_parts(name: str, value: Any, user_modules: set[str]) -> Iterable[tuple[str, Any]]:
+    """Return the items of a small container, the attributes of a user's object, or the defaults of a function."""
+    cls = type(value)
+    if cls is FunctionType:
+        defaults = [*(value.__defaults__ or ()), *(value.__kwdefaults__ or {}).values()]
+        return [(f"in the defaults of {name}", default) for default in defaults]
+    if cls in (list, tuple, dict) and len(value) <= ITEMS_MAX:
+        items = [*value.items()] if cls is dict else enumerate(value)
+        return [(f"{name}[{key!r}]", item) for key, item in items if type(key) in (str, int)]
+    if cls.__module__ in user_modules and cls.__dictoffset__:  # The offset is nonzero if there is a `__dict__`.
+        return [(f"{name}.{key}", part) for key, part in vars(value).items()]
+    return ()

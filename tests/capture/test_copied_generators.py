@@ -25,6 +25,7 @@ with penstock.{executor} as executor:
 """
 LOCAL = "Executor.local(max_workers=2)"
 SEEDED = "rng = numpy.random.default_rng(42)"
+HELPER = "rng = random.Random(1)\ndef reseed(generator, seed):\n    generator.seed(seed)"
 CACHED = f"{SEEDED}\n@functools.cache\ndef make_weight():\n    return rng.random()"
 
 
@@ -42,7 +43,7 @@ def assert_repetitions_fail(results, errors):
     assert results
     assert len(set(results)) == len(results)
     assert errors
-    assert all("copies of the generator rng" in error for error in errors), errors
+    assert all("copies of the generator" in error for error in errors), errors
 
 
 @pytest.mark.parametrize(
@@ -56,6 +57,22 @@ def assert_repetitions_fail(results, errors):
 )
 def test_only_one_worker_may_draw_from_a_seeded_generator(desk, setup, is_module):
     assert_repetitions_fail(*run(desk, setup, is_module=is_module))
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("setup", "expression"),
+    [
+        (f"{SEEDED}\nimport types\nargs = types.SimpleNamespace(seed=0)", "rng.random() + args.seed"),
+        ("rng = random.Random(1)\ndef reset():\n    rng.seed(1)", "random.seed(index) or rng.random()"),
+        ("rngs = {'noise': random.Random(1)}", "rngs['noise'].random()"),
+        ("def sample(rng=random.Random(1)):\n    return rng.random()", "sample()"),
+        (SEEDED, "rng.spawn(1)[0].random()"),
+    ],
+    ids=["reads a seed", "seeds elsewhere", "item", "default", "spawn"],
+)
+def test_other_repetitions_fail_too(desk, setup, expression):
+    assert_repetitions_fail(*run(desk, setup, expression, is_module=True))
 
 
 @pytest.mark.long
@@ -76,9 +93,10 @@ def test_a_shared_pool_refuses_the_repetitions_of_each_program(desk):
         ("rng = random.Random()", "rng.random()", 6),
         ("rng = random.Random(1)", "rng.seed(index) or rng.random()", 6),
         (SEEDED, "numpy.random.default_rng([42, index]).random() + (rng is None)", 6),
+        (HELPER, "reseed(rng, index) or rng.random()", 6),
         (CACHED, "make_weight()", 1),
     ],
-    ids=["no seed", "no seed in Python", "seeded by the call", "unused", "fills a cache"],
+    ids=["no seed", "no seed in Python", "seeded by the call", "unused", "seeded by a helper", "fills a cache"],
 )
 @pytest.mark.parametrize("is_module", [False, True])
 def test_calls_that_repeat_nothing_by_mistake_succeed(desk, setup, expression, count, is_module):

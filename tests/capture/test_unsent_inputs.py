@@ -39,6 +39,7 @@ VARIABLES = {
     "os.environ['LAB_SET']": "LAB_SET",
     "os.getenv('LAB_OTHER', '')": "LAB_OTHER",
     "'LAB_SET' in os.environ": "LAB_SET",
+    "os.environ.setdefault('LAB_SET', 'default')": "LAB_SET",
     "os.path.expandvars('$LAB_SET/data')": "LAB_SET",
 }
 HARMLESS = {
@@ -47,6 +48,7 @@ HARMLESS = {
     "os.environ['LAB_OF_IMPORT']": "1",
     "bool(os.environ['OMP_NUM_THREADS'])": "True",
     "os.environ.update(LAB_SET='call') or os.environ['LAB_SET']": "call",
+    "('LAB_SET' in os.environ, os.environ.setdefault('LAB_SET', 'mine'))[1]": "mine",
     "parse(['5'])": "5",
     "run_child()": "0",
 }

@@ -9,6 +9,7 @@ from click.testing import CliRunner
 
 from penstock.cli import main
 from penstock.cli.common.options import Options
+from penstock.cli.jobs.placeholders import refuse_without_list
 from penstock.cli.jobs.run import run
 from penstock.client.jobs.commands import is_same_program
 from penstock.common.errors import InvalidArgument
@@ -32,6 +33,10 @@ def dry_run(line):
         ("--array 9-10 s {index:03d} {index:02} {index:.1f}", ["s 009 09 9.0", "s 010 10 10.0"]),
         ("--from - s {seed:03d} {learning_rate:.2f}", ["s 007 0.50"]),
         ("--from - --env A={seed:03d} --cwd r{seed:02d} s", ["cd r07 && A=007 s"]),
+        ("--array 9007199254740993 s {index:.0f}", ["s 9007199254740993"]),
+        ("--array 7 -- sh -c x{index:02d}", ["sh -c x07"]),
+        ("grep [0-9]{1} {} ::: f", ["grep [0-9]{1} f"]),
+        ("--from - jq {seed:.seed} {f}", ["jq {seed:.seed} a.c"]),
         ("--literal {} find {1} -exec rm {} + ::: a{}", ["find a{} -exec rm {} +"]),
         ("--literal {index} --array 1 --env A={index}{index:02} s {index}", ["A={index}01 s {index}"]),
         ("--literal ::: ./fan-out gzip ::: a b", ["./fan-out gzip ::: a b"]),
@@ -49,6 +54,7 @@ def test_a_placeholder_is_filled_in_unless_it_is_literal(line, commands):
         ("--local", "xargs -I{} rm {}"),
         ("--local", "python -c d={}"),
         ("--array 1", "parallel gzip {.} ::: a"),
+        ("--array 1", "/usr/bin/find . -exec wc {} +"),
         ("--array 1", "docker ps --format {{.}}"),
     ],
 )
@@ -85,6 +91,7 @@ def test_a_refusal_names_an_escape_that_works(line, advice, command):
         ("rm {#}.tmp ::: a", "does not use the items"),
         ("--from - s {learning_rate:03d}", "line 2: {learning_rate:03d} needs a whole number"),
         ("--from - sh -c x{seed:03d}", "as code"),
+        ("--array 1 -- python3 -c print(f{index:02d})", "could belong to the script of python3"),
         ("--literal {x} s", "is not in the command"),
         ("--local --once x s", "--resume DIRECTORY"),
         ("--local --resume state --once x s", "--once is given with --local"),
@@ -101,6 +108,13 @@ def test_what_cannot_be_honoured_is_refused(line, cause):
     with pytest.raises(InvalidArgument) as refusal:
         dry_run(line)
     assert cause in f"{refusal.value.message} {refusal.value.hint}"
+
+
+def test_a_pipe_suggests_a_list_only_to_a_shell_that_has_no_use_for_the_braces():
+    refuse_without_list(["python3", "-c", "d = {}"], is_piped=True)
+    refuse_without_list(["sh", "-c", "find . -exec wc {} +"], is_piped=True)
+    with pytest.raises(InvalidArgument, match="would be passed as it is"):
+        refuse_without_list(["sh", "-c", "gzip {}"], is_piped=True)
 
 
 def walk_commands(command, context):

@@ -183,6 +183,7 @@ def test_a_guess_that_is_accepted_only_warns(names, capsys, line, advice):
         ("{date:%Y}", True),
         ("tar -cf '{year}-{month}.tar' ${HOME}", True),
         ("${date}", False),
+        ("{date: .created, total: .sum}", False),
         ("Dear {name}", False),
         ("{time} {level}", False),
         ('print(f"It is {today}")', False),
@@ -212,7 +213,7 @@ def test_a_schedule_keeps_a_placeholder_that_is_literal_or_already_stored(names,
     schedules.add("dated", "mail", {"days": ["{date}"]}, every="2d", replace=True)
     with pytest.raises(InvalidArgument, match=r"would get \{hour\}"):
         schedules.add("dated", "mail", {"days": ["{date}/{hour}"]}, every="2d", replace=True)
-    schedules.add("dated", "mail", {"days": ["{date}/{hour}"]}, every="2d", replace=True, literal="{hour}")
+    schedules.add("dated", "mail", {"days": ["{date}/{hour}"]}, every="2d", replace=True, literal="{date}/{hour}")
     assert b"{date}/{hour}" in schedules.get("dated").body
 
 
