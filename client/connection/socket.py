@@ -145,7 +145,9 @@ class NodeSocket:
         """Send one message. It may raise zmq.Again if the connection is lost."""
         send = self._send
         *leading_frames, last_frame = frames
-        for frame in leading_frames:
+        for frame in leading_frames[:2]:  # Only the frames of the payload, which follow these, can be large.
+            send(frame, SEND_MORE)
+        for frame in leading_frames[2:]:
             send(frame, SEND_MORE, len(frame) <= COPY_MAX)  # The third argument is `copy`.
         send(last_frame, NOBLOCK, len(last_frame) <= COPY_MAX)
 

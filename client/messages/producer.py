@@ -87,7 +87,7 @@ def _append(
         headers = headers and headers[first : first + count]
         properties = args_of(properties, range(first, first + count))
     if batch.span is None:  # Tracing is off.
-        payload = wire.chain_payload(bodies, headers)
+        payload = wire.chain_payload(bodies, headers, batch.size)
     else:
         payload = batch.span.pack(bodies, headers, size_max=connection.session.max_message)
 
