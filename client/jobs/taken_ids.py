@@ -1,30 +1,32 @@
-"""Checks that the job that has a deduplication id belongs to the same task as the job that it stands in for."""
+"""Checks that the job that has a deduplication id belongs to the same task as the job that joins or replaces it."""
 
 from bisect import bisect_left
 from collections.abc import Mapping, Sequence
 from typing import Any
 
 from ...common.errors import AlreadyExists
-from ...protocol.headers import BUNDLED, TARGET, TASK, without_suffix
+from ...protocol.headers import BUNDLED, COMMAND, TARGET, TASK, pool_option, without_suffix
+from ...protocol.job_status import UNFINISHED
 from ...protocol.limits import ITEMS_MAX
 from ..connection.steps import AllOf, Steps
 from ..session.request import Request
 
 
 def check_same_task(
-    queue: str, header: Mapping[str, Any] | None, ids: Sequence[str], offsets: Sequence[int | None]
-) -> Steps[None]:
+    queue: str, header: Mapping[str, Any] | None, ids: Sequence[str], offsets: Sequence[int | None],
+    only_unfinished: bool = False,
+) -> Steps[None]:  # fmt: skip
     """Raise AlreadyExists if an existing job belongs to another task than the new jobs, which have this `header`.
 
     `offsets` has the existing job for each of the `ids`, or None. A job that names no task may belong to any task, and
-    so may a job that the broker has forgotten.
+    so may a job that the broker has forgotten. With `only_unfinished`, finished jobs do not count.
     """
     task = _name_task(header.get(TASK), header) if header else None
     if not task:
         return
 
     id_by_offset = {offset: id for id, offset in zip(ids, offsets, strict=True) if offset is not None}
-    for offset, other_task in (yield from _fetch_tasks(queue, sorted(id_by_offset))).items():
+    for offset, other_task in (yield from _fetch_tasks(queue, sorted(id_by_offset), only_unfinished)).items():
         if other_task and not _is_same_task(task, other_task):
             id = id_by_offset[offset]
             raise AlreadyExists(
@@ -34,7 +36,7 @@ def check_same_task(
             )
 
 
-def _fetch_tasks(queue: str, offsets: Sequence[int]) -> Steps[dict[int, str | None]]:
+def _fetch_tasks(queue: str, offsets: Sequence[int], only_unfinished: bool) -> Steps[dict[int, str | None]]:
     """Return the name of the task of each job that the broker still knows. `offsets` must be sorted."""
     wanted = {*offsets}
     tasks: dict[int, str | None] = {}
@@ -45,7 +47,8 @@ def _fetch_tasks(queue: str, offsets: Sequence[int]) -> Steps[dict[int, str | No
             limit = bisect_left(offsets, offset + ITEMS_MAX) - index  # Scattered jobs get short pages.
             after = max(position, offset - 1)
             page = (yield Request("jobs", {"queue": queue, "order": "oldest", "after": after, "limit": limit})).body
-            tasks |= {job["offset"]: job.get("task") for job in page["jobs"] if job["offset"] in wanted}
+            jobs = [job for job in page["jobs"] if not only_unfinished or job["status"] in UNFINISHED]
+            tasks |= {job["offset"]: job.get("task") for job in jobs if job["offset"] in wanted}
             position = page["next"] if page["more"] else offsets[-1]
 
     # A job with a bundle names its task only in a header.
@@ -67,4 +70,7 @@ def _name_task(task: str | None, headers: Mapping[str, Any]) -> str | None:
 
 def _is_same_task(first: str, second: str) -> bool:
     """Return whether two names can mean one task. A name may start with the task's module."""
+    # The built-in task of a function depends on how the function is sent, and on the version of Python.
+    if pool_option(first) and pool_option(second):
+        return (first == COMMAND) == (second == COMMAND)
     return first == second or first.endswith(f".{second}") or second.endswith(f".{first}")

@@ -177,8 +177,8 @@ class JobOptions(SendOptions, WorkOptions, total=False):
             the existing job. `"join"` returns it if it is unfinished, and otherwise submits a new job. `"replace"`
             cancels it if it is waiting; if it is leased or running, the new job runs after it. `"replace"` cannot be
             combined with `after`, and raises `AlreadyExists` for another user's unfinished job. If the id's job has
-            another tenant, or only one of the two jobs has a tenant, every value raises `AlreadyExists`. `"return"`
-            and `"join"` also raise it instead of returning a job of another task.
+            another tenant, or only one of the two jobs has a tenant, every value raises `AlreadyExists`. They also
+            raise it instead of returning or replacing a job of another task.
         max_failures: The number of failures after which the job is dead. `None` means no limit. The default of a queue
             is 5.
         retry_delay: The delay before a retry.
