@@ -45,7 +45,7 @@ from ..client.code.program import BundleSettings, Program, may_take_code
 from ..client.connection.connection import Connection
 from ..client.connection.operations import list_pool_offers
 from ..client.connection.steps import Deadline, within
-from ..client.jobs.functions import VERSIONED_CALL, make_python_mismatch_error
+from ..client.jobs.functions import HOOKS_ARGUMENT, TASK_ARGUMENT, VERSIONED_CALL, make_python_mismatch_error
 from ..client.jobs.inputs import CLASSES, Inputs
 from ..client.jobs.spec import JobSpec, PackedJob
 from ..client.types.calls import SCALARS
@@ -56,6 +56,7 @@ from ..protocol.headers import AS_TASK, CALL, CALLED, STATE, TARGET, without_suf
 from ..protocol.pythons import python_of_task
 from ..protocol.reuse import DISCARD, SAVED_VALUES
 from ..sources.modules import Sources
+from .client_access import TaskAccess
 from .descriptions import Describer, describe
 from .shared_values import SharedValues
 
@@ -190,6 +191,10 @@ class CallMaker:
             spec = spec.with_inputs([inputs])
             if self.options.is_pickled and (classes := inputs.classes):
                 kwargs = {**kwargs, CLASSES: [*classes]}
+            if spec.source is not None and spec.source.validate is not None:
+                kwargs = {**kwargs, TASK_ARGUMENT: spec.source}
+        if spec.source is not None and (hooks := TaskAccess(spec).select_hooks()) is not None:
+            kwargs = {**kwargs, HOOKS_ARGUMENT: hooks}
 
         body, template = self.body_of(spec, function, prepared, args, kwargs, used_values)
         packed = self.pack_body(body)
@@ -403,8 +408,8 @@ class CallMaker:
             self._refresh()
             return self.program.refresh_bundle(names).modules
 
-    def state_parts(self, function: Any, mark: object) -> tuple[dict[str, bytes], frozenset[str]]:
-        """Return the result of `StateSender.parts_of` for a function and the initializer.
+    def state_parts(self, function: Any, hooks: Sequence[Any], mark: object) -> tuple[dict[str, bytes], frozenset[str]]:
+        """Return the result of `StateSender.parts_of` for a function, its hooks and the initializer.
 
         These are the digests of the state that they can reach, which become parts of a call's id, and the names that
         their caches depend on. `mark` is the fingerprint of their code.
@@ -412,7 +417,7 @@ class CallMaker:
         with self._lock:
             if self.options.wishes is None or self.program.is_refused:
                 return {}, frozenset()
-            parts = self.state.parts_of([function, *filter(None, [self.options.initializer])], mark)
+            parts = self.state.parts_of([function, *hooks, *filter(None, [self.options.initializer])], mark)
             # A stored result must not answer a call that would be refused.
             if self._checked_search != self.state.search_count or mark not in self._checked_roots:
                 self._check_configuration({mark: function})

@@ -21,6 +21,7 @@ from ..protocol.incarnations import INCARNATION
 
 if TYPE_CHECKING:
     from ..client.reuse.stored import StoredResults
+    from ..compute.tasks.sent_hooks import SentHooks
 
 
 def connection_of(client: Client) -> Connection:
@@ -74,16 +75,13 @@ class TaskAccess:
     def has_reuse(self) -> bool:
         return bool(self._task._reuse_ms)
 
-    def has_hooks(self) -> bool:
-        """Return whether a pool that imports the task's module would run the user's own hooks."""
-        from ..compute.tasks.hooks import registered  # Programs without tasks never need these modules.
+    def select_hooks(self) -> SentHooks | None:
+        """Return the hooks that a private pool runs around the task, or None if there are none or no task."""
+        if self._task is None:
+            return None
+        from ..compute.tasks.sent_hooks import select_hooks  # Programs without tasks never need this module.
 
-        own_hooks = [hook for hook in registered if not hook.function.__module__.startswith("penstock.")]
-        if not own_hooks:
-            return False
-        from ..compute.tasks.hook_scope import hooks_for, namespace_of
-
-        return any(map(hooks_for([namespace_of(self._task.function)]), own_hooks))
+        return select_hooks(self._task)
 
     def get_files(self) -> list[str] | None:
         files: list[str] | None = self._task._files

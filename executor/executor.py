@@ -243,7 +243,7 @@ class Executor(futures.Executor):
 
         A task runs with the options that it sets, such as its time limit, retries, cores, `validate`, `reuse` and
         `version`. If this machine lacks what a call needs, you get a warning, and the call runs with what there is.
-        A task with a `rate` is refused, and so is a task whose module defines or imports hooks.
+        A task's `rate` and hooks apply to its calls as in a pool, and not to the calls of plain functions.
 
         Args:
             directory: A directory in which results are kept for later runs, even after a crash or a reboot. It is

@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 
 from ..client.jobs.reuse_options import reuse_ms_of
 from ..client.jobs.spec import JobSpec, Reuse, spec_for, with_context, without_partial
-from ..client.jobs.support import EXECUTOR, LOCAL, check_support
+from ..client.jobs.support import EXECUTOR, LOCAL
 from ..common.errors import InvalidArgument
 from ..common.library_values import to_built_in
 from ..protocol.markers import is_task
@@ -127,8 +127,6 @@ class Specs:
         if self._broker is None:
             self._check_worker_options(spec)
             return spec
-        if TaskAccess(spec).has_hooks():
-            check_support(LOCAL, ["hooks"], str(spec))
         # A private pool runs a task as an ordinary call in the executor's queue.
         call_spec = TaskAccess(spec).local_spec()._replace(queue=self.plain.queue, unpack=None)
         spec = self._broker.fit_needs(call_spec)

@@ -21,6 +21,8 @@ from ...protocol.headers import CALL
 from ...protocol.pythons import PYTHON, format_python
 
 FUNCTIONS_QUEUE = "functions"  # the default queue for function calls and for pools that run them
+HOOKS_ARGUMENT = "penstock.hooks"  # The keyword argument in which a private executor sends the hooks of a task.
+TASK_ARGUMENT = "penstock.task"  # Likewise for a task that must validate a call whose arguments have futures.
 EVERYTHING = "*"  # the value of `--allow` that allows all modules and pickled functions
 VERSIONED_CALL = f"{CALL}.{PYTHON}"
 APPENDIX_END = b"penstock"  # the last bytes of a pickle that has extra data appended; a bare pickle ends with a dot

@@ -16,15 +16,11 @@ OUTBOX = "the outbox of a Django transaction"
 _DEFERRED = (TRANSACTION, SCHEDULE, OUTBOX)
 _FUTURES = (EXECUTOR, LOCAL)
 
-_POOL_HINT = "start a pool with `penstock up --tasks MODULE`, and use Executor() or submit"
-_FUNCTION_HINT = f"{_POOL_HINT}; or submit task.function, which runs without the task's options and hooks"
-
 # Each row has some options, the destinations that refuse them, and a hint. All other combinations work, except that
 # some destinations do without `reuse`, `version` and `concurrency`, which only save time.
 _TABLE: Final = (
     ("bundle", _DEFERRED, "leave out bundle=True, or submit the job directly (in Django: transaction.on_commit)"),
-    ("backend", (LOCAL,), _POOL_HINT),
-    ("rate hooks", (LOCAL,), _FUNCTION_HINT),
+    ("backend", (LOCAL,), "start a pool with `penstock up --tasks MODULE`, and use Executor() or submit"),
     ("id", (ARRAY, *_FUTURES, SCHEDULE), "each job needs an id of its own: use submit, or submit_many with ids"),
     ("if_exists", (CALL, *_FUTURES, TRANSACTION, SCHEDULE), "leave it out, or use submit"),
     ("once", (CALL, *_FUTURES, SCHEDULE), 'use submit or submit_many, as in submit(..., once="nightly-31").result()'),

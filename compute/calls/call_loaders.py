@@ -14,7 +14,7 @@ from functools import lru_cache, partial
 from types import FunctionType, ModuleType
 from typing import TYPE_CHECKING, Any, Final
 
-from ...client.jobs.functions import make_python_mismatch_error, read_appendix
+from ...client.jobs.functions import HOOKS_ARGUMENT, TASK_ARGUMENT, make_python_mismatch_error, read_appendix
 from ...common.errors import InvalidArgument, PenstockError
 from ...protocol import values
 from ...protocol.headers import AS_TASK, FROM_PARENTS, FUNCTION, REUSE, without_suffix
@@ -22,6 +22,7 @@ from ...protocol.large_values import is_stub
 from ...protocol.pythons import PYTHON
 from ..tasks.current_job import Running, running_call
 from ..tasks.job_metadata import Headers
+from ..tasks.local_tasks import validate_call
 from ..tasks.result_error import InitializerFailed
 from ..tasks.retry_later import mark_refusal
 from ..tasks.signature import Signature
@@ -97,7 +98,10 @@ class CallLoader:
         arguments = [call.args[0][0] for call in calls[: len(jobs)]]
         finals = [call.is_final() for call in calls]
         # The first True allows pickled results, and the second says that the function is a task.
-        return LoadedCall(first.function, (arguments,), {}, encoder_of_calls(True), True, is_batch=True, finals=finals)
+        return LoadedCall(
+            first.function, (arguments,), {}, encoder_of_calls(True), True, is_batch=True, finals=finals,
+            hooks=first.hooks,
+        )  # fmt: skip
 
     def _load(self, fields: dict[str, Any]) -> LoadedCall:
         # The check looks only at names and types, except that it also looks into the keyword arguments.
@@ -207,7 +211,11 @@ def _unpickle(
     support.start_comparing()
     try:
         function, args, kwargs = load()
+        hooks = kwargs.pop(HOOKS_ARGUMENT, None)
+        validating_task = kwargs.pop(TASK_ARGUMENT, None)
         args, kwargs = _with_parents(args, kwargs)
+        if validating_task is not None:
+            validate_call(validating_task, function, args, kwargs)
     except InitializerFailed as error:
         raise FinalError from error
     except Exception as error:
@@ -218,7 +226,7 @@ def _unpickle(
     if (difference := support.find_difference()) is not None:
         raise difference
 
-    call = LoadedCall(function, args, kwargs, encoder_of_calls(pickled_results), finals=(final,))
+    call = LoadedCall(function, args, kwargs, encoder_of_calls(pickled_results), finals=(final,), hooks=hooks)
     # The header AS_TASK marks a function that belongs to a task. Its value says whether that is a batch task.
     if (running := running_call()) is not None and AS_TASK in running.headers:
         call.is_task = True

@@ -5,6 +5,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
+    from ..tasks.sent_hooks import SentHooks
     from .results import Encoder
 
 
@@ -27,6 +28,7 @@ class LoadedCall:
     finals: Sequence[bool] = ()  # For each call of an executor, whether its exception rules out a retry.
     named_package: str = ""  # The package of a function that the job names. Other pools may have other versions.
     files: Sequence[str] = ()  # The patterns of the input files that a pool's task declares.
+    hooks: SentHooks | None = None  # The hooks of a task that a private executor has sent.
 
     @property
     def inputs(self) -> list[Any]:
@@ -34,6 +36,11 @@ class LoadedCall:
         if self.is_batch or self.is_one:
             return [value for job in self.args[0] for value in job.values()]
         return [*self.args, *self.kwargs.values()]
+
+    @property
+    def functions(self) -> list[Callable[..., Any]]:
+        """The function, and the hooks that were sent with it."""
+        return [self.function] if self.hooks is None else [self.function, *self.hooks.functions]
 
     @property
     def name(self) -> str:

@@ -81,9 +81,9 @@ class RecordedCall:
         self._recorder.close(self._recording)
 
     def begin(
-        self, function: Any, arguments: Sequence[Any], package: str, files: Sequence[str], draws: DrawWatch
+        self, functions: Sequence[Any], arguments: Sequence[Any], package: str, files: Sequence[str], draws: DrawWatch
     ) -> None:
-        """Start to record a call of the user's function with these arguments.
+        """Start to record a call with these arguments. `functions` has the user's function and its sent hooks.
 
         `package` and `files` are the package and the declared files of a pool's task. `draws` watches the call.
         """
@@ -97,8 +97,8 @@ class RecordedCall:
             recorder.project = entered.bundle.directory
             recorder.is_portable = entered.bundle.is_isolated
 
-        # The call runs the function, and may depend on what the executor's initializer has done.
-        recorder.begin(self._recording, (function, programs.initializer), arguments)
+        # The call runs the functions, and may depend on what the executor's initializer has done.
+        recorder.begin(self._recording, (*functions, programs.initializer), arguments)
         if running.unchecked_marks:
             self._mark(running.unchecked_marks)
         if files:

@@ -37,6 +37,9 @@ class Call(Protocol):
     def function(self) -> Callable[..., Any]: ...
 
     @property
+    def functions(self) -> list[Callable[..., Any]]: ...
+
+    @property
     def inputs(self) -> list[Any]: ...
 
     @property
@@ -80,7 +83,7 @@ class CallWatch:
             self._recorder = self._recorder or start_recorded_call(self._first)
             if self._recorder is not None:
                 self._draws = _load_draw_watch()()
-                self._recorder.begin(call.function, call.inputs, call.package, call.files, self._draws)
+                self._recorder.begin(call.functions, call.inputs, call.package, call.files, self._draws)
 
         # A call by name has a state only if it can reach globals, such as a generator.
         state = running.headers.get(STATE) if self._is_of_program and running.origin.pool_directory else None

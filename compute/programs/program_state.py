@@ -47,6 +47,17 @@ class Verdict(NamedTuple):
     error: InvalidArgument | None = None
 
 
+@contextmanager
+def watch_initial_draws(is_recorded: bool) -> Iterator[None]:
+    """Add to `initializer_draws` what the block draws, if it prepares the worker for a call that is recorded."""
+    if not is_recorded:
+        yield
+        return
+    with closing(DrawWatch(is_call=False)) as draws:
+        yield
+        initializer_draws.extend(draws.list_drawn())
+
+
 class ProgramStates:
     """The descriptions of state that this process has seen.
 
@@ -148,10 +159,8 @@ class ProgramStates:
         with ExitStack() as stack:
             if self._receiver is not None:
                 stack.enter_context(self._receiver.initializing())
-            draws = stack.enter_context(closing(DrawWatch(is_call=False))) if is_recorded else None
+            stack.enter_context(watch_initial_draws(is_recorded))
             yield
-            if draws is not None:
-                initializer_draws.extend(draws.list_drawn())
 
     def check(self, running: Running, header: str, fetch: Fetch, may_see_libraries: bool) -> Verdict:
         """Compare this process's values with the program's.

@@ -7,7 +7,8 @@ The *state* is what the program has changed in its modules and libraries. A *nam
 """
 
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from functools import cached_property, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
@@ -260,6 +261,16 @@ class Programs:
         if self.entered is not None:  # What the initializer has done to the directory and environment must last.
             self.entered.keep_state()
         return None
+
+    @contextmanager
+    def preparing_worker(self, running: Running) -> Iterator[None]:
+        """Surround the start of an `around_worker` hook that a call has brought. All later calls may depend on it."""
+        from .program_state import watch_initial_draws  # imported here because many pools never need it
+
+        with watch_initial_draws(is_recorded=RECORDED in running.headers):
+            yield
+        if self.entered is not None:  # What the hook has done to the directory and environment must last.
+            self.entered.keep_state()
 
     def _fetch(self, running: Running, digest: str) -> Any:
         """Return the large argument value with this digest, as a private buffer that the call may modify."""

@@ -25,6 +25,7 @@ class ProgramSupport:
     # Loading a program and its calls.
     enter_bundle = staticmethod(programs.enter)
     load_call = staticmethod(programs.load)
+    preparing_worker = staticmethod(programs.preparing_worker)
 
     # Comparing this process with the program.
     start_comparing = staticmethod(differences.start)

@@ -65,6 +65,11 @@ class RunningSlots:
     def mark(self, rank: int, batch: int, first: int, size: int) -> None:
         _MARK.pack_into(self._map, rank * _SLOT_BYTES, batch, first, size, time.monotonic_ns())
 
+    def restart(self, rank: int) -> None:
+        """Record the running jobs as having started now."""
+        batch, first, size, _ = self._read_mark(rank)
+        self.mark(rank, batch, first, size)
+
     def may_begin(self, rank: int, chunk: int, index: int) -> bool:
         """Return whether this job may start, that is, the supervisor has not reclaimed it. Call `mark` first."""
         stop_chunk, stop_index, last_chunk = _STOP.unpack_from(self._map, rank * _SLOT_BYTES + _STOP_AT)

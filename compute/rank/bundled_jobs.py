@@ -21,7 +21,7 @@ from ..tasks.forks import OnlyParent
 from ..tasks.task import Task
 from .calling import Calling
 from .lifetime import adopt
-from .shown_logs import prepare_logging
+from .shown_logs import prepare_logging, show_records
 
 
 class BundledJobs:
@@ -46,7 +46,10 @@ class BundledJobs:
         # The job runs a task that the bundle defines.
         if without_suffix(task.name) == BUNDLED:
             prepare_logging(self._settings.log_level, has_tasks=True)
-        adopt(calling, self._settings)
+        if self.is_local:  # The calls of its tasks bring their hooks, which its other calls must not run.
+            show_records(self._settings.log_level)
+        else:
+            adopt(calling, self._settings)
         # Keep what the imports have changed, such as the working directory, instead of resetting it after the job.
         state.save()
         # All jobs of a local executor belong to one program, so their environment is not reset between them.

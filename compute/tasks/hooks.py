@@ -102,6 +102,13 @@ def _register(function: Any, decorator: str, parameters: tuple[str, ...]) -> Non
     except TypeError:
         raise InvalidArgument(f"{name} does not take the arguments of an {decorator} hook", example) from None
 
+    # Only an `around_worker` hook has no parameters.
+    registered.append(make_hook(function, is_worker_hook=not parameters))
+
+
+def make_hook(function: Callable[..., Any], is_worker_hook: bool) -> Hook:
+    """Return the hook for a generator function, which may be decorated."""
+
     def open(*arguments: Any) -> Any:
         """Call the hook, and return its generator as a context manager."""
         hook_result = function(*arguments)
@@ -111,8 +118,7 @@ def _register(function: Any, decorator: str, parameters: tuple[str, ...]) -> Non
             return contextmanager(lambda: hook_result)()
         return hook_result  # The function is already decorated with `@contextmanager`.
 
-    # Only an `around_worker` hook has no parameters.
-    registered.append(Hook(function, open, is_worker_hook=not parameters))
+    return Hook(function, open, is_worker_hook)
 
 
 class Hooks:
@@ -156,6 +162,13 @@ class Hooks:
 
         # Jobs start with the context variables that the hooks have set.
         self.context = copy_context()
+
+    def start_in(self, context: Context, hook: Hook) -> None:
+        """Run an `around_worker` hook up to its `yield` in `context`. `close` finishes it in the same context."""
+        stack = ExitStack()
+        with _explain_yield_errors(hook):
+            context.run(lambda: stack.enter_context(self._make_synchronous(hook.open())))
+        self._worker_stack.callback(context.run, stack.close)
 
     def close(self) -> None:
         """Finish the `around_worker` hooks, and close the event loop."""

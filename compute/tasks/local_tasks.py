@@ -50,6 +50,12 @@ def local_call(task: Any, target: Any) -> tuple[Any, Callable[..., Any]]:
     return task.function, prepare
 
 
+def validate_call(task: Any, function: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> None:
+    """Validate a call of the function from `local_call` once its futures have results. Raises InvalidArgument."""
+    bound = function if type(function) is partial else partial(function)
+    _check_arguments(task, (*bound.args, *args), {**bound.keywords, **kwargs})
+
+
 def _check_arguments(task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> tuple[Sequence[Any], dict[str, Any]]:
     """Convert and validate the arguments of a call, and return them as (args, kwargs). Raises InvalidArgument."""
     signature = task._signature
@@ -67,12 +73,7 @@ def _check_arguments(task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) 
     resolved = {name: value for name, value in arguments.items() if not contains(value, Handle)}
     if signature and task.typed:  # A typed task gets its arguments as instances of the annotated types.
         arguments |= signature.conversions.rebuild(resolved, FROM_CALLER)
-    if task.validate is not None and len(resolved) < len(arguments):
-        raise InvalidArgument(
-            f"Executor.local cannot validate a call of {task.name} that has a future as an argument",
-            "pass future.result(), or check the argument inside the task instead of with validate",
-        )
-    if task.validate is not None:
+    if task.validate is not None and len(resolved) == len(arguments):  # Otherwise the worker calls `validate_call`.
         task._validate(arguments)
 
     # Split the named arguments into positional and keyword arguments again.

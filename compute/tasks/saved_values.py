@@ -82,6 +82,7 @@ class JobOrigin:
         # Logs and packs the exception of one call in a block, given the job and the name of its task.
         self.pack_error: Callable[[BaseException, JobMetadata, str], bytes] | None = None
         self.announce_failure: Callable[..., Any] | None = None  # See `WorkerProcess.announce_failure`.
+        self.restart_clock: Callable[[], None] | None = None  # Lets the running job's time limit begin now.
         self.event_loop: Callable[[], Any] | None = None  # Returns the loop for the coroutines of this process.
         self._client: Client | None = None
         self._pid = 0  # The process that has created `_client`.

@@ -50,7 +50,7 @@ def read_refusals():
     """Return the options that the reference lists for each kind of entry point. Its rows have the order of ENTRIES."""
     lines = (HERE.parents[1] / "docs/reference/entry-points.md").read_text().splitlines()
     _, *cells = (line.split(" | ")[1] for line in lines if line.startswith("| "))
-    return {kind: {*re.findall(r"`(\w+)`", cell)} for kind, cell in zip(ENTRIES, ["", *cells], strict=True)}
+    return {kind: {*re.findall(r"`(\w+)`", cell)} for kind, cell in zip(ENTRIES, ["", *cells, ""], strict=True)}
 
 
 def test_the_reference_shows_the_table_that_the_client_uses():
@@ -81,6 +81,8 @@ def test_each_option_of_a_task_works_or_is_refused(project, column, entry):
     expected = dict.fromkeys(OF_TASKS, "yes")
     expected |= dict.fromkeys(OF_TASKS & read_refusals()[column], "refused")
     expected |= dict.fromkeys(WITHOUT_EFFECT.get(column, ()), "no effect")
+    if column == "by name":  # The submitter has no code, so it can only mean the pool's.
+        expected["bundle"] = "the copy of the pool"
     if column == "local":  # A private pool needs neither the queue nor the name.
         for option in ("queue", "name"):
             del expected[option], found[option]

@@ -26,8 +26,8 @@ def own_client():
 
 def observe(tag):
     job, client = penstock.current_job(), own_client()
-    info, rate = client.job(job.id).describe(), client.describe(job.queue).rate
-    record(tag, {**job.needs.named(), "queue": job.queue, "name": info.task, "priority": info.priority, "rate": rate})
+    info = client.job(job.id).describe()
+    record(tag, {**job.needs.named(), "queue": job.queue, "name": info.task, "priority": info.priority})
 
 
 def flaky(tag, x):
@@ -66,9 +66,9 @@ def declared(tag):
     observe(tag)
 
 
-@penstock.task(queue="limited", rate="1000/s")
+@penstock.task(queue="limited", rate="2/s")
 def limited(tag):
-    observe(tag)
+    record(tag, time.monotonic())
 
 
 @task(time_limit="300ms", max_failures=1)

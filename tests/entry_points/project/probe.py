@@ -134,8 +134,6 @@ def outcome(task, *calls):
         client.jobs(task.queue, status="unfinished").wait(60)
     jobs = [job.describe() for job in client.jobs(task.queue) if job.id not in before]
     told = sys.stderr.getvalue() + str([job.lines for job in jobs])
-    if task is travelling.bundled:  # Only the pool can refuse a job that is submitted by name.
-        refusal += " ".join(str(job.error) for job in jobs if job.status == "dead")
     return [*map(json.loads, tag.read_text().splitlines())], told, refusal
 
 
@@ -145,6 +143,8 @@ def cell(option, task, works, *calls):
         return "refused"
     if works(seen):
         return "yes"
+    if seen == ["the copy of the pool"]:
+        return seen[0]
     is_silent = option not in told
     if option in ("reuse", "concurrency") and len(seen) == len(calls or [None]) and is_silent:
         return "no effect"
@@ -167,7 +167,7 @@ with contextlib.redirect_stderr(io.StringIO()), stack:
         "cores": declared("cores", 1),
         "gpus": declared("gpus", 1),
         "memory": declared("memory_bytes", 4096),
-        "rate": cell("rate", lab.limited, lambda seen: seen[0]["rate"]),
+        "rate": cell("rate", lab.limited, lambda seen: seen[2] - seen[0] > 0.5, None, None, None),
         "max_failures": cell("max_failures", lab.failing, lambda seen: len(seen) == 3),
         "retry_on": cell("retry_on", lab.choosy, lambda seen: len(seen) == 1),
         "validate": cell("validate", lab.validated, [1].__eq__, -1, 1),

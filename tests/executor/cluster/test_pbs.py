@@ -262,3 +262,29 @@ def test_a_pool_that_dies_is_replaced_although_pbsdsh_reports_success(desk, path
     """
     desk.write("two", "a\nb\n")
     assert "has died, and is replaced" in desk.python(script, PATH=path).stderr
+
+
+@pytest.mark.long
+def test_the_nodes_run_the_hooks_of_a_task_and_share_its_rate(desk, path):
+    script = """
+        import time, penstock
+
+        FACTOR = 1
+
+        @penstock.around_worker
+        def load():
+            global FACTOR
+            FACTOR = 10
+            yield
+
+        @penstock.task(rate="2/s")
+        def scale(x):
+            return x * FACTOR, time.monotonic()
+
+        with penstock.Executor.cluster("study", manager="pbs", address="127.0.0.1") as executor:
+            results, starts_s = zip(*executor.map(scale, range(16), timeout=100))
+        assert results == (*range(0, 160, 10),)
+        assert max(starts_s) - min(starts_s) > 5  # With a limit for each of the two nodes, this would be 3.5.
+    """
+    job = {"PBS_JOBID": "7.pbs", "PBS_NODEFILE": str(desk.write("nodes", "a\nb\n")), "NCPUS": "1"}
+    desk.python(script, PATH=path, **job)
