@@ -1,55 +1,43 @@
 """Decides what the cells of a table mean: which columns hold numbers, and how each cell becomes an argument.
 
-The "kind" of a column is the type to which its cells are converted. It is inferred from the "traits" of the cells,
-which `_find_traits` lists. A "mark" is a decimal separator. A `Cell` is a tuple of line number, column index and text.
+The "kind" of a column is the type to which its cells are converted. A "mark" is a decimal separator. Both are inferred
+from a few samples of each column: the first cell of each `Form`.
 """
 
-import json
 import math
 import re
+import shlex
 import typing
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
 from functools import lru_cache
 from pathlib import PurePath
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 from uuid import UUID
 
 from ...common.errors import InvalidArgument, shown
-from ...common.spreadsheets.csv_rows import Padded
-from ...common.spreadsheets.csv_writer import Text, strip_apostrophe
-from ...common.spreadsheets.dates import FORMATS, choose_date_format, parse_date
-from ...common.spreadsheets.numerals import COMMA, OTHER_MARK, Number, guess_decimal_mark, normalize_number
+from ...common.spreadsheets.csv_rows import Line
+from ...common.spreadsheets.csv_writer import Text
+from ...common.spreadsheets.dates import choose_date_format, parse_date
+from ...common.spreadsheets.numerals import MISSING_MARKERS, NOT_FINITE, Number, guess_decimal_mark, normalize_number
 from ...common.spreadsheets.table_file import Cell, TableFile
 from ...protocol.digits import WrittenFloat, parse_float
 from ..common.json_text import parse_arguments
 
-KINDS: Final = ("str", "int", "float", "bool", "date", "datetime", "json")
 ANY: Final = "any"  # The kind of a column in which each cell is a number if it looks like one.
 NUMBER: Final = "number"  # The kind of a column of numbers, in which each is an integer if it looks like one.
 REAL: Final = "real"  # The kind of a column of floats, except for the integers that no float holds exactly.
-JSON_OR_TEXT: Final = "json or text"  # The kind of a column of durations or times of day, such as 90, 10m or 14:30.
+DURATION: Final = "duration"  # The kind of a column of durations or times of day, such as 90, 10m or 14:30.
+NUMERIC_KINDS: Final = ("int", "float", "decimal", NUMBER, ANY, DURATION)
 LABEL: Final = "label"  # The kind of a column that is only shown with the results.
 WORD: Final = "word"  # The kind of a column whose cells are words of a command, and labels too.
-MISSING: Final = object()
-MISSING_MARKERS: Final = frozenset(("n/a", "#n/a", "<na>", "na", "null"))  # In lower case.
-LONG_INTEGER_DIGITS: Final = 19  # An integer with this many digits could be a serial number or a seed.
 NUMBER_LENGTH_MAX: Final = 400  # A longer cell is not a number.
-LONG_TEXT_TRAITS: Final = ("untyped", "word")
-VERSION: Final = re.compile(r"\d+\.[1-9]\d*0|\d+E\d+")  # The version 3.10 or the well 2E3 only look like numbers.
+SHORT_INTEGER: Final = re.compile(r"0|-?[1-9][0-9]{0,17}")
 BOOLEAN_WORDS: Final = {"true": True, "false": False, "wahr": True, "falsch": False, "vrai": True, "faux": False}
 # These words are booleans only in a column that is declared to hold booleans.
-DECLARED_BOOLEAN_WORDS: Final = BOOLEAN_WORDS | {
-    "yes": True,
-    "no": False,
-    "1": True,
-    "0": False,
-    "ja": True,
-    "nein": False,
-}
-NOT_FINITE: Final = re.compile(r"[+-]?inf(inity)?|nan", re.IGNORECASE)
+ANSWERS: Final = {"yes": True, "no": False, "1": True, "0": False, "ja": True, "nein": False}
 # A postcode or a phone number. As a number, it would lose its leading zeros or its plus sign.
 CODE: Final = re.compile(r"0\d+|\+\d{7,}")
 # Excel and pandas save a long integer like this, without its last digits.
@@ -59,6 +47,19 @@ EXAMPLES: Final = {
     "date": "a date such as 2026-03-01, name its format as in --date-format '%m/%d/%y'",
     "datetime": "a time such as 2026-03-01 14:30, name its format as in --date-format '%m/%d/%y %H:%M'",
 }  # fmt: skip
+
+
+class Form(NamedTuple):
+    """How a cell is written. All cells of one form say the same about their column."""
+
+    category: str  # "number", "flag" (a boolean), "not finite", "code" (see CODE) or "word".
+    is_text: bool = False  # Whether the file stores the cell as text.
+    signs: str = ""  # The characters of a number other than digits.
+    mark: tuple[str, bool] | None = None  # The result of `guess_decimal_mark`.
+    is_exact: bool = True  # Whether printing the number gives the digits that were typed.
+
+
+INTEGER_FORM: Final = Form("number")
 
 
 def kind_of(annotation: Any) -> str | None:
@@ -80,7 +81,7 @@ def kind_of(annotation: Any) -> str | None:
     if issubclass(cls, Decimal):
         return "decimal"
     if issubclass(cls, (timedelta, time)):
-        return JSON_OR_TEXT
+        return DURATION
     if issubclass(cls, (PurePath, UUID)):
         return "str"
     # bool comes before int and datetime before date, because they are subclasses. Other classes are read as JSON.
@@ -95,331 +96,211 @@ def _merge_kinds(kinds: set[str | None]) -> str | None:
     return ANY
 
 
-@lru_cache(maxsize=4096, typed=True)
-def _find_traits(text: str) -> tuple[str, ...]:
-    """Return the traits of a filled cell, which say what it could be.
-
-    - "number", "flag" (a boolean), "not finite", "code" (see CODE), "NA" or "word" (anything else) classifies the cell.
-    - "untyped": the file does not store the cell as text.
-    - "guarded": a word with the apostrophe that an export puts before it.
-    - "mark ...": the decimal separator that a number suggests. "comma": the number has a comma.
-    - "long" and "version": the number may really be a serial number or a version.
-    - "fraction": the number is not an integer. "changed": Python's notation differs from the cell. "inexact": printing
-      the number gives other digits. These three start with the decimal separator for which they hold.
-    """
-    base_traits = () if type(text) is Text else ("untyped",)
-    # This is a shortcut for a plain integer.
-    if text.isascii() and text.isdecimal() and text[0] != "0" and len(text) < LONG_INTEGER_DIGITS:
-        return (*base_traits, "number")
-    if text.lower() in MISSING_MARKERS:
-        return ("NA",)
-    if text.lower() in BOOLEAN_WORDS:
-        return (*base_traits, "flag")
-    if NOT_FINITE.fullmatch(text):
-        return (*base_traits, "not finite")
-
-    # Read the cell with each decimal separator. If that gives no finite number, the cell is a word.
-    numbers_by_mark = {mark: number for mark in OTHER_MARK if (number := normalize_number(text, mark)) is not None}
-    if not numbers_by_mark or not all(math.isfinite(float(candidate)) for candidate in numbers_by_mark.values()):
-        return (*base_traits, "word", *["guarded"] * (strip_apostrophe(text) is not None))
-    if _is_code(text):
-        return (*base_traits, "code")
-
-    # The cell is a number. A list that is multiplied by a condition is empty if the condition is false.
-    traits = [*base_traits, "number", f"mark {guess_decimal_mark(text)}", *["comma"] * (COMMA in text)]
-    for mark, number in numbers_by_mark.items():
-        is_whole = number.lstrip("+-").isdecimal()
-        # Neither a Unicode minus sign nor an integer in another script's digits counts as a change.
-        is_rewritten = number != text.replace("\u2212", "-") and (text.isascii() or not text.isdecimal())
-        traits += [mark + "fraction"] * (not is_whole) + [mark + "changed"] * is_rewritten
-        traits += [mark + "inexact"] * (not _round_trips(text, number, is_whole))
-    return (
-        *traits,
-        *["long"] * (len(text) >= LONG_INTEGER_DIGITS and is_whole),
-        *["version"] * bool(VERSION.fullmatch(text)),
-    )
-
-
-def _is_code(text: str) -> bool:
-    return CODE.fullmatch(text) is not None or (text.isdecimal() and int(text[: LONG_INTEGER_DIGITS + 2]) >= 2**64)
-
-
-def _round_trips(text: str, number: str, is_whole: bool) -> bool:
-    """Return whether printing a number gives the digits that were typed."""
-    if type(text) is Number or is_whole:
-        return type(text) is Number or str(int(number)) == number
-    printed = repr(float(number))
-    return not text.endswith("%") and number in (printed, format(Decimal(printed), "f"))
-
-
 class Cells:
-    """Converts the cells in some columns of a table. The constructor and methods raise InvalidArgument.
-
-    `declared` maps column names to kinds, and the kinds of other columns are inferred. The kind LABEL allows any
-    mixture of cells, and so does WORD, unless that hides a decimal comma. `mark` is the decimal separator, or None to
-    infer it, and `date_format` likewise. `notes` has what the user must be told.
-    """
+    """Converts the rows of a table. The constructor and the methods raise InvalidArgument."""
 
     def __init__(
-        self,
-        table: TableFile,
-        columns: Sequence[int],
-        declared: Mapping[str, str | None],
-        mark: str | None,
-        date_format: str | None,
+        self, table: TableFile, declared: Mapping[int, str | None], mark: str | None, date_format: str | None
     ) -> None:
-        """Read the table once to choose the kind of each column and the decimal separator, and collect the `notes`."""
-        self._table = table
-        self.notes = list[str]()
-        # For each column, the first cell with each trait.
-        self._first_cell_by_trait: dict[int, dict[str, Cell]] = {column: {} for column in columns}
-        declared_kinds = {column: declared.get(table.header.cells[column]) for column in columns}
-        self._collect_traits([column for column in columns if declared_kinds[column] != "json"])
+        """Read the table once to choose the kind of each column and the decimal separator.
 
-        # Choose the kind of each column, and then the decimal separator that fits the numeric columns.
+        `declared` maps each column that is to be converted to its kind. The kind is inferred for None, LABEL and WORD,
+        and so are `mark` and `date_format` if they are None. `note` tells how numbers in other notations are read.
+        """
+        self._table = table
+        samples = _collect_samples(table, [column for column in declared if declared[column] not in ("str", "json")])
         self._kinds = {
-            column: self._infer_kind(column, kind) if kind in (None, LABEL, WORD) else str(kind)
-            for column, kind in declared_kinds.items()
+            column: self._infer_kind(samples[column], kind) if kind in (None, LABEL, WORD) else str(kind)
+            for column, kind in declared.items()
         }
-        numeric_columns = [
-            column for column, kind in self._kinds.items() if kind in ("int", "float", "decimal", NUMBER, ANY)
-        ]
-        self.mark = mark or self._infer_mark(numeric_columns)
-        self._date_formats = {
-            column: date_format or choose_date_format(table, column)
-            for column, kind in self._kinds.items()
-            if kind in ("date", "datetime")
-        }
-        if date_format and not self._date_formats:
+
+        numeric_columns = [column for column, kind in self._kinds.items() if kind in NUMERIC_KINDS]
+        self._mark = mark or table.find_decimal_mark(
+            (cell for column in numeric_columns for form, cell in samples[column].items() if form.mark),
+            "name the decimal separator: --decimal , or --decimal ., or keep a column as typed with --type COLUMN=str",
+        )
+        self._verbatim_columns = set[int]()  # Labels stay as they were typed if converting would change their digits.
+        for column in numeric_columns:
+            if declared[column] is None:
+                numbers = [normalize_number(cell.text, self._mark) or "" for cell in samples[column].values()]
+                self._kinds[column] = "int" if all(number.lstrip("+-").isdecimal() for number in numbers) else REAL
+            elif declared[column] in (LABEL, WORD) and not all(form.is_exact for form in samples[column]):
+                self._verbatim_columns.add(column)
+        self.note = self._describe_readings(samples, [c for c in numeric_columns if declared[c] != LABEL])
+
+        date_columns = [column for column, kind in self._kinds.items() if kind in ("date", "datetime")]
+        self._date_formats = {column: date_format or choose_date_format(table, column) for column in date_columns}
+        if date_format and not date_columns:
             raise InvalidArgument(
                 f"--date-format is given, but no column of {table.name} is declared to hold dates",
                 "give --type COLUMN=date, or --tasks with a parameter that is annotated as a date",
             )
 
-        # Labels and words stay as they were typed if converting them would change their digits.
-        self._verbatim_columns = {
-            column_index
-            for column_index in numeric_columns
-            if declared_kinds[column_index] in (LABEL, WORD) and self._find_cell_with(column_index, "inexact")
-        }
-        for column in numeric_columns:
-            self._settle_numeric_kind(column, declared_kinds[column])
-        self._note_rewritten_numbers(numeric_columns, declared_kinds, mark)
-
-    def _infer_mark(self, numeric_columns: Sequence[int]) -> str:
-        """Return the decimal separator that the numbers in these columns suggest. Raises InvalidArgument."""
-        cells_with_mark = (
-            cell
-            for column in numeric_columns
-            for trait, cell in self._first_cell_by_trait[column].items()
-            if trait.startswith("mark")
-        )
-        return self._table.find_decimal_mark(
-            cells_with_mark,
-            "name the decimal separator: --decimal , or --decimal ., or keep a column as typed with --type COLUMN=str",
-        )
-
-    def _settle_numeric_kind(self, column: int, declared_kind: str | None) -> None:
-        """Choose the final kind of a column of numbers, now that the decimal separator is known."""
-        if declared_kind == LABEL and column in self._verbatim_columns:
-            self._kinds[column] = "str"
-        elif self._kinds[column] == NUMBER and declared_kind is None:
-            has_floats = self._find_cell_with(column, "fraction") or self._find_cell_with(column, "not finite")
-            self._kinds[column] = REAL if has_floats else "int"
-            self._note_doubtful_numbers(column)
-
-    def _note_rewritten_numbers(
-        self, numeric_columns: Sequence[int], declared_kinds: Mapping[int, str | None], given_mark: str | None
-    ) -> None:
-        """Add a note that shows, for each column, how the first number in another notation, such as 1.234,5, is read.
-
-        A number with the decimal separator that the user has given needs no note. Neither does a percentage in a
-        command, which stays as it is.
-        """
-        readings: dict[int, str] = {}
-        for column in numeric_columns:
-            if self._kinds[column] == "str" or not (cell := self._find_cell_with(column, "changed")):
+    def read_values(self, line: Line) -> dict[str, Any]:
+        """Return the values of a row by name. Empty cells are left out, and so is n/a unless its column allows text."""
+        values = {}
+        for column, kind in self._kinds.items():
+            text = line.cells[column]
+            if kind == "str":
+                if text:
+                    values[self._table.names[column]] = str(text)
                 continue
-            _, _, text = cell
-            has_given_mark = given_mark and text.count(given_mark) == 1
-            is_kept_percentage = declared_kinds[column] == WORD and text.endswith("%")
-            if not has_given_mark and not is_kept_percentage:
-                name = self._table.header.cells[column]
-                readings[column] = f"{shown(text)} as {normalize_number(text, self.mark)} in {name!r}"
+            if type(text) is str:  # Quotation marks may have kept spaces, which only strings need.
+                text = text.strip()
+            is_marker = text.lower() in MISSING_MARKERS and kind != ANY and (kind, text) != ("json", "null")
+            if text and not is_marker:
+                values[self._table.names[column]] = self._read_value(line.number, column, kind, text)
+        return values
 
-        if readings:
-            first_column = next(iter(readings))
-            self.notes.append(f"reading {', '.join(readings.values())}; {self._format_keep_text_hint(first_column)}")
+    def read_words(self, line: Line) -> dict[str, str]:
+        """Return the cells of a row as words of a command. A number keeps its digits, but gets a decimal point."""
+        words = {}
+        for column, kind in self._kinds.items():
+            text = line.cells[column]
+            if kind in ("int", "float", NUMBER) and not text.endswith("%"):
+                text = normalize_number(text, self._mark) or text
+            words[self._table.names[column]] = str(text)
+        return words
 
-    def _collect_traits(self, columns: Sequence[int]) -> None:
-        """Read all lines, and record the first cell with each trait for each of `columns`."""
-        column_states = [(column, self._first_cell_by_trait[column], set[tuple[str, ...]]()) for column in columns]
-        for line, cells in self._table.lines:
-            for column, first_cells, seen_traits in column_states:
-                # Skip empty cells, and cells whose combination of traits the column has already had.
-                if (text := cells[column]) and (
-                    traits := _find_traits(text) if len(text) < NUMBER_LENGTH_MAX else LONG_TEXT_TRAITS
-                ) not in seen_traits:
-                    seen_traits.add(traits)
-                    for trait in traits:
-                        first_cells.setdefault(trait, (line, column, text))
-
-    def _find_cell_with(self, column: int, trait: str) -> Cell | None:
-        return self._first_cell_by_trait[column].get(trait) or self._first_cell_by_trait[column].get(self.mark + trait)
-
-    def _format_keep_text_hint(self, column: int) -> str:
-        return f"--type {_quote_word(self._table.header.cells[column] + '=str')} keeps the text"
-
-    def _add_note(self, cell: Cell, text: str) -> None:
-        self.notes.append(f"{self._table.describe_position(*cell[:2])} has {shown(cell[2])}, {text}")
-
-    def _note_doubtful_numbers(self, column: int) -> None:
-        for trait in ("version", "long"):
-            if cell := self._find_cell_with(column, trait):
-                self._add_note(
-                    cell, f"which is read as the number {self.read_value(*cell)}; {self._format_keep_text_hint(column)}"
-                )
-
-    def _infer_kind(self, column: int, role: str | None) -> str:
-        """Return "bool", "str" or NUMBER as the kind of a column, and add notes about cells that may surprise.
-
-        `role` is LABEL, WORD, or None for a column without a declared kind. Raise InvalidArgument if the column mixes
-        cells that do not fit together.
-        """
-        first_cells = self._first_cell_by_trait[column]
-        number_cell = first_cells.get("number")
-        flag_cell = first_cells.get("flag")
-        word_cell = first_cells.get("word") or flag_cell
-
-        if "guarded" in first_cells:
-            self._add_note(first_cells["guarded"], "which keeps its apostrophe")
-        if role is None and first_cells.keys() == {"NA"}:
-            self._add_note(first_cells["NA"], "which is passed as a string, because the column has nothing else")
-
-        # Booleans alone make a boolean column. A column is text if the file stores it so, or if it has a code.
-        if flag_cell and not first_cells.keys() & {"number", "word", "code", "not finite"}:
+    def _infer_kind(self, samples: Mapping[Form, Cell], role: str | None) -> str:
+        """Return "bool", "str" or NUMBER as the kind of a column, whose `role` is LABEL, WORD or None."""
+        first_cells = {form.category: samples[form] for form in reversed([*samples])}
+        if first_cells.keys() == {"flag"}:
             return "bool"
-        if "untyped" not in first_cells or "code" in first_cells:
+        if "code" in first_cells or all(form.is_text for form in samples):
             return "str"
+        if not (word := first_cells.get("word") or first_cells.get("flag")):
+            return NUMBER
 
-        # Without a declared kind, booleans do not fit together with "nan".
-        if role is None and flag_cell and (gap_cell := first_cells.get("not finite")):
-            raise self._make_conflict_error(gap_cell, flag_cell)
+        # "Nan" may be a name among words, but not among booleans.
+        number = first_cells.get("number") or ("word" not in first_cells and first_cells.get("not finite"))
         # Labels may mix words and numbers, and so may the words of a command unless a number has a comma.
-        may_mix = role == LABEL or (role == WORD and "comma" not in first_cells)
-        if word_cell and number_cell and not may_mix:
-            raise self._make_conflict_error(word_cell, number_cell)
+        may_mix = role == LABEL or (role == WORD and not any("," in form.signs for form in samples))
+        if number and not may_mix:
+            raise InvalidArgument(
+                f"{self._table.describe_position(word.line, word.column)} has {shown(word.text)}, "
+                f"but line {number.line} has {shown(number.text)}",
+                "correct the cell or empty it, pass the column as strings with "
+                f"{format_type_option(self._table, word.column)}, or name the header with --header-line",
+            )
+        return "str"
 
-        if role is None and flag_cell:
-            self._add_note(flag_cell, "which is passed as a string, because the column has other words too")
-        return "str" if word_cell else NUMBER
+    def _describe_readings(self, samples: Mapping[int, Mapping[Form, Cell]], columns: list[int]) -> str:
+        """Return a note that shows, for each column, how its first number in another notation is read, or else ""."""
+        readings = dict[int, str]()
+        for column in columns:
+            for _, _, text in samples[column].values():
+                number = normalize_number(text, self._mark)
+                is_kept = column in self._verbatim_columns and text.endswith("%")
+                if number not in (None, text.strip()) and not is_kept:
+                    readings.setdefault(column, f"{shown(text)} as {number} in {self._table.names[column]!r}")
+        if not readings:
+            return ""
+        option = format_type_option(self._table, min(readings))
+        return f"reading {', '.join(readings.values())}; {option} keeps the text"
 
-    def _make_conflict_error(self, cell: Cell, other_cell: Cell) -> InvalidArgument:
-        """Return the error for two cells of one column that do not fit together."""
-        line, column, text = cell
-        other_line, _, other_text = other_cell
-        return InvalidArgument(
-            f"{self._table.describe_position(line, column)} has {shown(text)}, "
-            f"but line {other_line} has {shown(other_text)}",
-            "correct the cell or empty it, pass the column as strings with "
-            f"--type {_quote_word(self._table.header.cells[column] + '=str')}, or name the header with --header-line",
-        )
-
-    def read_value(self, line: int, column: int, text: str) -> Any:
-        """Return the value of a cell, or MISSING if it is empty. So is n/a, unless the column allows text.
-
-        Raise InvalidArgument if the cell does not fit the kind of its column.
-        """
-        kind = self._kinds[column]
-        if kind == "str":
-            # A Padded cell had spaces at its ends inside quotation marks, and `whole` includes them.
-            return (text.whole if type(text) is Padded else str(text)) or MISSING
-        if kind == "int" and text.isdecimal() and text.isascii() and len(text) < LONG_INTEGER_DIGITS:
-            return int(text)  # This shortcut saves a regular expression for the most common cell.
-        is_marker = text.lower() in MISSING_MARKERS and kind != ANY and (kind, text) != ("json", "null")
-        if not text or is_marker:
-            return MISSING
+    def _read_value(self, line: int, column: int, kind: str, text: str) -> Any:
+        """Return the value of a filled cell in a column of this kind."""
+        if kind == "int" and SHORT_INTEGER.fullmatch(text):  # This is a shortcut for the most common cell.
+            return int(text)
         if column in self._verbatim_columns:
             return str(text)
-        if kind == JSON_OR_TEXT:
-            try:
-                return json.loads(text)
-            except ValueError:
-                return str(text)
         if kind == "json":
-            return parse_arguments(
-                text, self._table.describe_position(line, column), 'write it as JSON, such as [1, 2] or {"a": 1}'
-            )
+            hint = 'write it as JSON, such as [1, 2] or {"a": 1}'
+            return parse_arguments(text, self._table.describe_position(line, column), hint)
+
         try:
+            if kind == "bool":
+                return (BOOLEAN_WORDS if text.lower() in BOOLEAN_WORDS else ANSWERS)[text.lower()]
             if column in self._date_formats:
                 return _convert_date(kind, text, self._date_formats[column])
-            return self._convert(kind, text)
+            return _convert_number(kind, text, self._mark)
         except ValueError, KeyError, ArithmeticError:
             raise InvalidArgument(
                 f"{self._table.describe_position(line, column)}: the value is {shown(text)}",
                 f"give {EXAMPLES.get(kind, 'a number')}, or leave the cell empty",
             ) from None
 
-    def read_word(self, column: int, text: str) -> str:
-        """Return a cell as a word of a command. A number keeps its digits, but gets a decimal point."""
-        if self._kinds[column] == "str" and type(text) is Padded:
-            return text.whole
-        if self._kinds[column] not in ("int", "float", NUMBER) or text.endswith("%"):
-            return str(text)
-        return normalize_number(text, self.mark) or str(text)
 
-    def _convert(self, kind: str, text: str) -> Any:
-        """Return the value of a filled cell. Raise ValueError, KeyError or ArithmeticError for a wrong one."""
-        if kind == "bool":
-            return DECLARED_BOOLEAN_WORDS[text.lower()]
+def format_type_option(table: TableFile, column: int) -> str:
+    """Return the option that keeps the cells of a column as they were typed."""
+    return f"--type {shlex.quote(table.names[column] + '=str')}"
 
-        # The remaining kinds are numeric. `number` is the cell in Python's notation, or None if it is not a number.
-        number = normalize_number(text, self.mark)
-        if kind == ANY and (number is None or _is_code(text)):
-            return BOOLEAN_WORDS.get(text.lower(), str(text))
-        if number is None:
-            return _parse_not_finite(kind, text)
-        if kind == "decimal":
-            return number
 
-        # Digits alone give an integer. A REAL column gets a float instead, if that loses no digits.
-        if kind != "float" and number.lstrip("+-").isdecimal():
-            integer = int(number)
-            return WrittenFloat(number) if kind == REAL and float(integer) == integer else integer
-        if kind == "int":
-            return _parse_whole_number(number)
+def _collect_samples(table: TableFile, columns: list[int]) -> dict[int, dict[Form, Cell]]:
+    """Return the first cell of each form, for each of the columns."""
+    samples = {column: dict[Form, Cell]() for column in columns}
+    for line, cells in table:
+        for column, first_cells in samples.items():
+            text = cells[column]
+            form = _find_form(text) if len(text) < NUMBER_LENGTH_MAX else Form("word")
+            if form and form not in first_cells:
+                first_cells[form] = Cell(line, column, text)
+    return samples
 
-        # Without the task's annotation, the column may be meant for a `Decimal`. A workbook stores only floats.
-        real = float(number) if kind == "float" or type(text) is Number else parse_float(number)
-        has_underflowed = not real and Decimal(number) != 0
-        if has_underflowed or not math.isfinite(real):
-            raise OverflowError(text)
-        return real
+
+@lru_cache(maxsize=4096, typed=True)
+def _find_form(cell: str) -> Form | None:
+    """Return the form of a cell, or None if it is empty or marks a missing value."""
+    is_text = type(cell) is Text
+    if not is_text and SHORT_INTEGER.fullmatch(cell):
+        return INTEGER_FORM
+    text = cell.strip()
+    if not text or text.lower() in MISSING_MARKERS:
+        return None
+    if text.lower() in BOOLEAN_WORDS:
+        return Form("flag", is_text)
+    if NOT_FINITE.fullmatch(text):
+        return Form("not finite", is_text)
+
+    mark = guess_decimal_mark(cell)
+    number = normalize_number(text, mark[0] if mark else ".")
+    if number is None or not math.isfinite(float(number)):
+        return Form("word", is_text)
+    if _is_code(text):
+        return Form("code", is_text)
+    printed = repr(float(number))
+    is_exact = type(cell) is Number or text.replace(",", ".") in (printed, format(Decimal(printed), "f"))
+    is_exact = is_exact or bool(SHORT_INTEGER.fullmatch(text))
+    return Form("number", is_text, re.sub("[0-9]+", "", text), mark, is_exact)
+
+
+def _is_code(text: str) -> bool:
+    return CODE.fullmatch(text) is not None or (text.isdecimal() and int(text[:21]) >= 2**64)
+
+
+def _convert_number(kind: str, text: str, mark: str) -> Any:
+    """Return the value of a cell that may be a number. Raise ValueError or ArithmeticError for a wrong one."""
+    number = normalize_number(text, mark)
+    if kind in (ANY, DURATION) and (number is None or _is_code(text)):
+        return BOOLEAN_WORDS.get(text.lower(), str(text))
+    if number is None:
+        if kind in ("int", "decimal") or not NOT_FINITE.fullmatch(text):
+            raise ValueError(text)
+        return float(text)
+    if kind == "decimal":
+        return number
+
+    # Digits alone give an integer. A REAL column gets a float instead, if that loses no digits.
+    if kind != "float" and number.lstrip("+-").isdecimal():
+        integer = int(number)
+        return WrittenFloat(number) if kind == REAL and float(integer) == integer else integer
+    if kind == "int":  # 3.0 and 1e6 are integers too, unless they have lost digits.
+        if Decimal(number) != Decimal(number).to_integral_value() or ROUNDED.fullmatch(number):
+            raise ValueError(text)
+        return int(Decimal(number))
+
+    # Without the task's annotation, the column may be meant for a `Decimal`. A workbook stores only floats.
+    real = float(number) if kind == "float" or type(text) is Number else parse_float(number)
+    has_underflowed = not real and Decimal(number) != 0
+    if has_underflowed or not math.isfinite(real):
+        raise OverflowError(text)
+    return real
 
 
 def _convert_date(kind: str, text: str, date_format: str) -> date:
     """Return the date or the datetime in a cell. Raise ValueError for other text, or for a date with a time of day."""
-    # No format that Penstock chooses contradicts ISO, which is far quicker to parse.
-    moment = (date_format in FORMATS and parse_date(text, None)) or parse_date(text, date_format)
+    moment = parse_date(text, date_format)
     if moment is None or (kind == "date" and moment.timetz() != time()):
         raise ValueError(text)
     return moment.date() if kind == "date" else moment
-
-
-def _parse_not_finite(kind: str, text: str) -> float:
-    """Return the infinity or NaN in a cell. Raise ValueError for other text, or if the kind has no such values."""
-    if kind in ("int", "decimal") or not NOT_FINITE.fullmatch(text):
-        raise ValueError(text)
-    return float(text)
-
-
-def _parse_whole_number(number: str) -> int:
-    """Return the integer for a number such as 3.0 or 1e6. Raise ValueError if it has a fraction or has lost digits."""
-    exact = Decimal(number)
-    if exact != exact.to_integral_value() or ROUNDED.fullmatch(number):
-        raise ValueError(number)
-    return int(exact)
-
-
-def _quote_word(text: str) -> str:
-    return text if re.fullmatch(r"[\w=.-]+", text) else repr(text)

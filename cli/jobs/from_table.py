@@ -4,30 +4,26 @@ A "label" is a cell that is shown with the job's result. A column's "kind" is th
 """
 
 import json
-import re
-import sys
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from difflib import get_close_matches
-from typing import TYPE_CHECKING, Any, BinaryIO, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, BinaryIO, Final, NamedTuple, cast
 
 import click
 
-from ...common.errors import InvalidArgument, NotFound, shown
-from ...common.text.decoding import text_lines
+from ...common.errors import InvalidArgument, NotFound
 from ...protocol.digits import drop_digits
 from ..common import output
 from ..common.flags import Decorated, apply_decorators
-from ..common.json_text import parse_arguments
 
 if TYPE_CHECKING:
     from ...common.spreadsheets.table_file import TableFile
     from ...compute.tasks.signature import Signature
     from .cells import Cells
-    from .table_input import TableInput
+    from .table_input import Objects
 
 DRY_RUN_JOBS_MAX: Final = 10  # The number of jobs that --dry-run prints.
-JSON_HINT: Final = 'write one object on each line, such as {"x": 3}, or one array of objects'
+KINDS: Final = ("str", "int", "float", "bool", "date", "datetime", "json")
+TABLE_OPTIONS: Final = ("sheet", "header_line", "delimiter", "decimal", "types", "date_format", "skip_totals")
 
 
 class Row(NamedTuple):
@@ -61,20 +57,14 @@ def table_flags(function: Decorated) -> Decorated:
     ])  # fmt: skip
 
 
-@contextmanager
-def open_input(path: str) -> Iterator[BinaryIO]:
+def open_input(path: str) -> BinaryIO:
     """Open a file that the user has named, or stdin for "-". Raises NotFound or InvalidArgument."""
-    if path == "-":
-        yield sys.stdin.buffer
-        return
     try:
-        file = open(path, "rb")  # noqa: SIM115  # Only errors of opening are translated.
+        return cast(BinaryIO, click.open_file(path, "rb"))
     except FileNotFoundError as error:
         raise NotFound(f"there is no file {path}", "name a file, or - for stdin") from error
     except OSError as error:
         raise InvalidArgument(f"{path} cannot be read: {error.strerror}", "name another file") from error
-    with file:
-        yield file
 
 
 class Source(NamedTuple):
@@ -98,9 +88,13 @@ class Source(NamedTuple):
         if paths := source_options.pop("from_file"):
             return [cls(path, **source_options, as_json=as_json) for path in dict.fromkeys(paths)]
         if name := next((name for name, value in source_options.items() if value), None):
-            flag = "--type" if name == "types" else f"--{name.replace('_', '-')}"
-            raise InvalidArgument(f"{flag} is given without --from", "name a spreadsheet, such as --from params.csv")
+            raise InvalidArgument(f"{_format_flag(name)} is given without --from", "name a file: --from params.csv")
         return []
+
+    @property
+    def name(self) -> str:
+        """The name of the file in messages."""
+        return "stdin" if self.from_file == "-" else self.from_file
 
     @contextmanager
     def name_in_errors(self, is_one_of_several: bool) -> Iterator[None]:
@@ -108,10 +102,9 @@ class Source(NamedTuple):
         try:
             yield
         except InvalidArgument as error:
-            name = "stdin" if self.from_file == "-" else self.from_file
-            if not is_one_of_several or name in error.message:
+            if not is_one_of_several or self.name in error.message:
                 raise
-            raise InvalidArgument(f"{name}: {error.message}", error.hint) from error
+            raise InvalidArgument(f"{self.name}: {error.message}", error.hint) from error
 
     def iter_arguments(self, signature: Signature | None, labels: Sequence[str]) -> Iterator[Row]:
         """Yield the arguments of a task for each row, without the columns in `labels`, which become the row's labels.
@@ -119,161 +112,105 @@ class Source(NamedTuple):
         An empty cell leaves its argument out. If the task's `signature` requires the argument, it gets "" for a string,
         or None if its annotation allows that.
         """
-        from .cells import LABEL, MISSING, kind_of  # Imported late to keep startup fast.
-
         with self._open() as content:
-            if (objects := self._parse_json(content)) is not None:
-                yield from _check_objects(objects, content.name, labels)
+            if not isinstance(content, bytes):
+                keys = set[str]()
+                for number, values in content:
+                    keys.update(values)
+                    yield _split_labels(number, values, labels)
+                _check_columns("--label", labels, sorted(keys))
                 return
-            table, columns, row_names = self._read_table(content, signature, labels)
 
-        names = [table.header.cells[column] for column in columns]
-        for label in labels:
-            _check_column(f"--label {label}", label, names)
-        labels = [*dict.fromkeys([*row_names, *labels])]
-
-        # The signature gives the kind of each column, and the values that replace empty cells.
-        declared_kinds: dict[str, str | None] = {}
-        empty_cell_values: dict[str, Any] = {}
+        table, cells, labels = self._read_table(content, signature, labels, is_command=False)
+        blanks = dict[str, Any]()
         if signature is not None:
-            _check_fit(table.name, [name for name in names if name not in labels], signature)
-            declared_kinds |= {name: kind_of(signature.hints.get(name)) for name in names if name not in labels}
-            string_names = [
-                name for name in signature.required_names if name in names and signature.hints.get(name) is str
-            ]
-            # An empty cell gives "" for a required string, and None for a required argument that allows None.
-            empty_cell_values = dict.fromkeys(string_names, "") | signature.blanks
-            empty_cell_values = {name: blank for name, blank in empty_cell_values.items() if name in names}
-
-        # Convert the cells of each row. MISSING stands for an empty cell.
-        cells = self._make_cells(table, columns, declared_kinds | dict.fromkeys(labels, LABEL), signature)
-        for line, texts in table.lines:
-            values = (
-                (name, cells.read_value(line, column, texts[column]))
-                for column, name in zip(columns, names, strict=True)
-            )
-            row_values = {name: value for name, value in values if value is not MISSING}
-            # Move the labels out of the values.
-            row_labels = {name: row_values.pop(name) for name in labels if name in row_values}
-            yield Row(
-                line,
-                row_values | {name: blank for name, blank in empty_cell_values.items() if name not in row_values},
-                row_labels,
-            )
+            blanks = {name: "" for name in signature.required_names if signature.hints.get(name) is str}
+            blanks = {name: blank for name, blank in (blanks | signature.blanks).items() if name in table.names}
+        for line in table:
+            row = _split_labels(line.number, cells.read_values(line), labels)
+            for name, blank in blanks.items():
+                row.values.setdefault(name, blank)
+            yield row
 
     def iter_words(self) -> Iterator[Row]:
         """Yield each row with its cells as strings, which become words of a command.
 
         All columns are labels, too. The labels hold the cells' typed values, and omit the empty cells.
         """
-        from .cells import MISSING, WORD  # Imported late to keep startup fast.
-
         with self._open() as content:
-            if (objects := self._parse_json(content)) is not None:
-                # A value that is not a string is passed as JSON.
-                for line, row, _ in _check_objects(objects, content.name, ()):
-                    yield Row(
-                        line,
-                        {name: value if type(value) is str else json.dumps(value) for name, value in row.items()},
-                        drop_digits(row),
-                    )
+            if not isinstance(content, bytes):
+                for number, values in content:
+                    words = {name: value if type(value) is str else json.dumps(value) for name, value in values.items()}
+                    yield Row(number, words, drop_digits(values))
                 return
-            table, indexes, _ = self._read_table(content, None, ())
 
-        columns = [(table.header.cells[index], index) for index in indexes]
-        cells = self._make_cells(table, indexes, {name: WORD for name, _ in columns}, None)
-        for line, texts in table.lines:
-            labels = {
-                name: value
-                for name, index in columns
-                if (value := cells.read_value(line, index, texts[index])) is not MISSING
-            }
-            words = {name: cells.read_word(index, texts[index]) for name, index in columns}
-            yield Row(line, words, drop_digits(labels))
-
-    def _make_cells(
-        self, table: TableFile, columns: list[int], declared: dict[str, str | None], signature: Signature | None
-    ) -> Cells:
-        """Return the converter for the cells in `columns`, and print its notes for the user.
-
-        `declared` maps column names to kinds, and --type overrides it.
-        """
-        from .cells import Cells
-
-        if self.date_format and not {"%Y", "%y"} & {*re.findall("%.", self.date_format)}:
-            raise InvalidArgument(f"--date-format {self.date_format!r} has no year", "give a format such as %d/%m/%Y")
-        kinds = declared | self._parse_types([table.header.cells[column] for column in columns], signature)
-        cells = Cells(table, columns, kinds, self.decimal, self.date_format)
-        for text in cells.notes:
-            self._print_note(text)
-        return cells
+        table, cells, _ = self._read_table(content, None, (), is_command=True)
+        for line in table:
+            yield Row(line.number, cells.read_words(line), drop_digits(cells.read_values(line)))
 
     @contextmanager
-    def _open(self) -> Iterator[TableInput]:
-        from .table_input import unpack_table  # Imported late to keep startup fast.
+    def _open(self) -> Iterator[Objects | bytes]:
+        """Give the objects of a JSON file, or the bytes of another table. JSON refuses the options of other tables."""
+        from .table_input import open_table  # Imported late to keep startup fast.
 
-        has_layout = any(option is not None for option in (self.sheet, self.header_line, self.delimiter))
-        with open_input(self.from_file) as file, unpack_table(file, self.from_file, has_layout) as content:
+        with open_input(self.from_file) as file, open_table(file, self.name, self.encoding) as content:
+            flags = [_format_flag(name) for name in TABLE_OPTIONS if getattr(self, name)]
+            if flags and not isinstance(content, bytes):
+                raise InvalidArgument(
+                    f"{flags[0]} is given, but {self.name} is JSON, whose objects become jobs as they are",
+                    f"leave out {flags[0]}, which is for CSV files and workbooks",
+                )
             yield content
 
-    def _parse_json(self, table_input: TableInput) -> Iterable[tuple[int, Any]] | None:
-        """Return the numbered lines of JSON Lines or items of a JSON array, or None if the input is another table."""
-        from ...common.spreadsheets.csv_rows import decode_table  # Imported late to keep startup fast.
-        from ...common.spreadsheets.table_file import LINE_BYTES_MAX
-        from .table_input import JSON_START, decode_start
-
-        content, name = table_input
-        if not isinstance(content, bytes):
-            if self.encoding:
-                raise InvalidArgument(f"--encoding is given, but {name} is JSON Lines", "save the file as UTF-8")
-            lines = enumerate(text_lines(content, name, LINE_BYTES_MAX), 1)
-            return ((n, parse_arguments(text, f"{name}, line {n}", JSON_HINT)) for n, text in lines if text.strip())
-
-        start = decode_start(content)
-        if self.header_line or self.delimiter or not start.startswith("["):
-            return None
-        try:
-            return enumerate(parse_arguments(decode_table(content, name, self.encoding), name, JSON_HINT), 1)
-        except InvalidArgument:
-            if JSON_START.match(start):  # No table starts with `[{"`, so this is damaged JSON.
-                raise
-            return None
-
     def _read_table(
-        self, table_input: TableInput, signature: Signature | None, labels: Sequence[str]
-    ) -> tuple[TableFile, list[int], list[str]]:
-        """Return the table with only its jobs, the indexes of its columns of values, and its columns of row names."""
-        from ...common.spreadsheets.table_file import Layout, parse_table  # Imported late to keep startup fast.
-        from .table_rows import LAYOUT_HINT, select_columns, select_rows
+        self, data: bytes, signature: Signature | None, labels: Sequence[str], is_command: bool
+    ) -> tuple[TableFile, Cells, list[str]]:
+        """Return the table with only its jobs, the converter of its rows, and the labels with those of row names."""
+        from ...common.spreadsheets.table_file import Layout, TableFile  # Imported late to keep startup fast.
+        from .cells import LABEL, WORD, Cells, kind_of
+        from .table_rows import LAYOUT_HINT, select_columns, skip_rows
 
         delimiter = "\t" if self.delimiter in ("tab", "\\t") else self.delimiter
         if delimiter is not None and (len(delimiter) != 1 or delimiter in '"\r\n'):
             raise InvalidArgument(f"--delimiter is {delimiter!r}", "give one character, such as ';', or tab")
-        required_names = () if signature is None else signature.required_names
-        layout = Layout(delimiter, self.header_line, self.sheet, self.encoding, required_names, LAYOUT_HINT)
-        assert isinstance(table_input.content, bytes)
-        table = parse_table(table_input.content, table_input.name, layout)
-        table, columns, row_names = select_columns(table, self.header_line is not None, self._print_note)
+        if self.date_format and "%y" not in self.date_format.lower():
+            raise InvalidArgument(f"--date-format {self.date_format!r} has no year", "give a format such as %d/%m/%Y")
+        types = self._parse_types()
 
-        names = _match_parameters(table.header.cells, signature, {*labels, *row_names})
-        table = table._replace(header=table.header._replace(cells=names))
-        kinds = self._parse_types([names[column] for column in columns], signature)
-        string_columns = [name for name, kind in kinds.items() if kind == "str"]
-        return select_rows(table, columns[0], string_columns, self.skip_totals, self._print_note), columns, row_names
+        known_names = (signature and signature.required_names) or {*labels, *types}
+        layout = Layout(delimiter, self.header_line, self.sheet, self.encoding, known_names, LAYOUT_HINT)
+        table = TableFile(data, self.name, layout)
+        columns, row_names = select_columns(table, self.header_line is not None, self._print_note)
+        labels = [*dict.fromkeys([*row_names, *labels])]
 
-    def _parse_types(self, names: Sequence[str], signature: Signature | None) -> dict[str, str | None]:
-        """Return the kinds that --type declares, by column. Raise InvalidArgument for an unknown kind or column."""
-        from .cells import KINDS
+        # --type overrides the other kinds. It may name a column as the file does, or as the task does.
+        kinds: dict[str, str | None] = dict.fromkeys(labels, WORD if is_command else LABEL)
+        if signature is not None:
+            table.names = _match_parameters(table.names, signature, labels)
+            types = dict(zip(_match_parameters([*types], signature, table.names), types.values(), strict=True))
+            kinds = {name: kind_of(hint) for name, hint in signature.hints.items() if name in table.names} | kinds
+        names = [table.names[column] for column in columns]
+        _check_columns("--label", labels, names)
+        _check_columns("--type", types, names)
 
-        kinds: dict[str, str | None] = {}
+        literal_columns = [column for column in columns if types.get(table.names[column]) == "str"]
+        skip_rows(table, columns[0], literal_columns, self.skip_totals, self._print_note)
+        if signature is not None:
+            _check_fit(self.name, [name for name in names if name not in labels], signature)
+        kinds |= types
+        declared = {column: kinds.get(table.names[column], WORD if is_command else None) for column in columns}
+        cells = Cells(table, declared, self.decimal, self.date_format)
+        if cells.note:
+            self._print_note(cells.note)
+        return table, cells, labels
+
+    def _parse_types(self) -> dict[str, str]:
+        """Return the kinds that --type declares, by column. Raise InvalidArgument for an unknown kind."""
+        kinds = {}
         for declaration in self.types:
             name, _, kind = declaration.rpartition("=")
             if kind not in KINDS or not name:
-                raise InvalidArgument(
-                    f"--type is {declaration!r}", f"write {names[0]}=TYPE, with one of {', '.join(KINDS)}"
-                )
-            (name,) = _match_parameters([name], signature, names)  # The column may have its parameter's name by now.
-            _check_column(f"--type {declaration}", name, names)
+                raise InvalidArgument(f"--type is {declaration!r}", f"write COLUMN=TYPE, with {', '.join(KINDS)}")
             kinds[name] = kind
         return kinds
 
@@ -281,62 +218,43 @@ class Source(NamedTuple):
         output.print_note(json.dumps({"warning": text}) if self.as_json else text)
 
 
-def _match_parameters(names: list[str], signature: Signature | None, labels: Collection[str]) -> list[str]:
-    """Rename each column, except `labels`, to the parameter that differs only in case, spaces or hyphens."""
-    from ...common.spreadsheets.table_file import fold_name
+def _format_flag(name: str) -> str:
+    return "--type" if name == "types" else f"--{name.replace('_', '-')}"
 
-    if signature is None:
-        return names
+
+def _split_labels(line: int, values: dict[str, Any], labels: Sequence[str]) -> Row:
+    return Row(line, values, {name: values.pop(name) for name in labels if name in values})
+
+
+def _match_parameters(names: list[str], signature: Signature, labels: Collection[str]) -> list[str]:
+    """Rename each column, except `labels`, to the parameter that differs only in case, spaces or hyphens."""
+    from ...common.spreadsheets.header import fold_name
+
     free_parameters = sorted(signature.parameter_names - {*names})
     new_names = list[str]()
     for name in names:
         matches = [parameter for parameter in free_parameters if fold_name(parameter) == fold_name(name)]
         if name in signature.parameter_names or name in labels or not matches:
-            new_names.append(name)
-        elif len(matches) > 1:
-            raise InvalidArgument(f"the column {name!r} could be {' or '.join(matches)}", "give it the exact name")
-        elif matches[0] in new_names:
-            problem = f"the columns {names[new_names.index(matches[0])]!r} and {name!r} could both be {matches[0]}"
-            raise InvalidArgument(problem, "give one of them the exact name")
-        else:
-            new_names.append(matches[0])
+            matches = [name]
+        elif len(matches) > 1 or matches[0] in new_names:
+            problem = f"the column {name!r} could be {' or '.join(matches)}, but it is not the only match"
+            raise InvalidArgument(problem, "give each column the exact name of its parameter")
+        new_names += matches
     return new_names
 
 
-def _check_objects(objects: Iterable[tuple[int, Any]], file: str, labels: Sequence[str]) -> Iterator[Row]:
-    """Yield a row for each numbered JSON value. The keys in `labels` become the row's labels.
-
-    Raise InvalidArgument if a value is not an object, if there are no values, or if no object has one of the labels.
-    """
-    columns: set[str] = set()
-    for line, values in objects:
-        if not isinstance(values, dict):
-            raise InvalidArgument(f"{file}, line {line} is {shown(values)}", JSON_HINT)
-        columns.update(values)
-        row_labels = {name: values.pop(name) for name in labels if name in values}
-        yield Row(line, values, row_labels)
-
-    if not columns:
-        raise InvalidArgument(f"{file} has no rows", JSON_HINT)
-    for label in labels:
-        _check_column(f"--label {label}", label, sorted(columns))
-
-
-def _check_column(option: str, name: str, names: Sequence[str]) -> None:
-    if name not in names:
-        raise InvalidArgument(f"{option}: there is no column {name!r}", f"the columns are {', '.join(names[:30])}")
+def _check_columns(flag: str, requested: Collection[str], names: Sequence[str]) -> None:
+    for name in requested:
+        if name not in names:
+            raise InvalidArgument(f"{flag}: there is no column {name!r}", f"the columns are {', '.join(names[:30])}")
 
 
 def _check_fit(file: str, names: Sequence[str], signature: Signature) -> None:
     """Raise InvalidArgument if the task has no parameter for one of the columns in `names`, and takes no **kwargs."""
     for name in names:
         if name not in signature.parameter_names and not signature.takes_any:
-            similar = get_close_matches(name.lower(), signature.parameter_names - {*names}, 1)
-            fix = f"rename it to {similar[0]}, or " if similar else ""
-            raise InvalidArgument(
-                f"{file} has the column {name!r}, but the task is {signature.text}",
-                f"{fix}keep it in the results with --label {name!r}",
-            )
+            problem = f"{file} has the column {name!r}, but the task is {signature.text}"
+            raise InvalidArgument(problem, f"rename it, or keep it in the results with --label {name!r}")
 
 
 def print_dry_run(first_jobs: Sequence[Mapping[str, Any] | str], count: int, as_json: bool) -> None:

@@ -11,15 +11,12 @@ from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 from ..errors import InvalidArgument
-from ..text.decoding import UTF16_BOMS
 from .numerals import is_number
 
 NO_DELIMITER: Final = "\x1f"  # The delimiter of a single column. This control character does not occur in the data.
 SAMPLE_CHARS: Final = 20_000  # The number of characters from which the delimiter is guessed.
 SEP_LINE: Final = re.compile(r'"?sep=(.)"?(?=[\r\n])')  # The first line with which Excel may declare the delimiter.
 R_TABLE_HEADER: Final = re.compile(r'"[^"]*"( "[^"]*")+\s*')  # The header that R's write.table writes by default.
-ESCAPED: Final = re.compile(r'"[^"\\]*(\\"[^"\\]*)+"')  # It also escapes quotation marks with backslashes.
-ENCODING_HINT: Final = 'save it as "CSV UTF-8", or name its encoding if the command has the option: --encoding cp1252'
 
 
 class Line(NamedTuple):
@@ -29,30 +26,8 @@ class Line(NamedTuple):
     cells: list[str]
 
 
-class Padded(str):
-    """A cell that had spaces at its ends inside quotation marks. `whole` is the string with those spaces."""
-
-    whole: str
-
-
-def decode_table(data: bytes, name: str, encoding: str | None) -> str:
-    """Decode a file with `encoding`, or as its byte order mark says, or else as UTF-8. Raises InvalidArgument."""
-    codec = encoding or ("utf-16" if data.startswith(UTF16_BOMS) else "utf-8")
-    try:
-        text = data.decode(codec)
-    except LookupError:
-        raise InvalidArgument(f"there is no encoding {codec!r}", "give a name such as cp1252 or utf-16") from None
-    except UnicodeDecodeError as error:
-        line = data.count(b"\n", 0, error.start) + 1
-        problem = f"{name}, line {line}: the byte 0x{data[error.start]:02x} is no {codec.upper()}"
-        raise InvalidArgument(problem, ENCODING_HINT) from error
-    if "\0" in text:
-        raise InvalidArgument(f"{name} has null bytes, as in UTF-16 or a binary file", ENCODING_HINT)
-    return text.removeprefix("\ufeff")
-
-
 class CsvRows:
-    """The rows of a CSV file that are not empty. Cells have no spaces around them. Raises InvalidArgument.
+    """The rows of a CSV file that are not empty. Spaces outside quotation marks are removed. Raises InvalidArgument.
 
     `first_lines` has the start of the file as it was typed. Iterating fills `merged`, which maps the line number of
     each row whose lines could all be rows to the index of its cell with the line breaks.
@@ -71,13 +46,11 @@ class CsvRows:
         # A byte order mark at the start of a later line shows that files were joined, each with its header.
         self._data = text.replace("\n\ufeff" + self.first_lines[0], "\n\n").replace("\n\ufeff", "\n").encode()
 
-        # `_cell` matches a cell, as its quoted or its unquoted contents. Spaces may surround the quotation marks.
+        # `_cell` matches a cell, as its quoted or its unquoted contents.
         separator = re.escape(self.delimiter)
         space = rf"[^\S\r\n{separator}]*+"
         quoted = rf'{space}"((?:[^"]++|"")*+)"{space}(?={separator}|[\r\n]*\Z)'
-        self._cell = re.compile(rf"(?:\A|{separator})(?:{quoted}|([^{separator}]*+))")
-        valid_cell = rf'(?:{quoted}|(?!{space}")[^{separator}]*+)'
-        self._valid_row = re.compile(rf"{valid_cell}(?:{separator}{valid_cell})*+[\r\n]*")
+        self._cell = re.compile(rf"(?:\A|{separator}) *+(?:{quoted}|([^{separator}]*+))")
 
     def __iter__(self) -> Iterator[Line]:
         raw_lines = list[str]()  # The lines of the file that make up the current row.
@@ -88,36 +61,39 @@ class CsvRows:
                 yield line
             raw_lines.append("")  # Only a row with an open quotation mark reads past the end.
 
-        rows = csv.reader(read_lines(), delimiter=self.delimiter, skipinitialspace=self.delimiter != " ")
+        rows = csv.reader(read_lines(), delimiter=self.delimiter, skipinitialspace=True)
         line_number = 1
         for row in rows:
-            cells = [*map(str.strip, row)]
-            if '"' in raw_lines[0]:
-                cells = self._correct_quoted_cells(line_number, raw_lines, row, cells)
+            cells = self._split_quoted(line_number, raw_lines) if '"' in raw_lines[0] else [*map(str.strip, row)]
             if any(cells):
                 yield tuple.__new__(Line, (line_number, cells))  # This is twice as fast as calling `Line`.
             line_number = rows.line_num + 1
             raw_lines.clear()
 
-    def _correct_quoted_cells(self, number: int, raw_lines: list[str], row: list[str], cells: list[str]) -> list[str]:
-        """Restore the quotation marks and spaces that were lost in `cells`, which are the stripped cells of `row`."""
-        raw = "".join(raw_lines)
-        if not self._valid_row.fullmatch(raw):
-            if len(raw_lines) > 1:
+    def add_row_names(self, header: Line) -> Line:
+        """Return the header with an empty first name if R's row names make the next row one cell longer."""
+        number, cells = next((line for line in self if line.number > header.number), header)
+        # R separates cells with whitespace, or quotes them.
+        is_quoted = all(line[:1] == '"' for line in self.first_lines[header.number - 1 : number])
+        has_extra_cell = len(cells) == len(header.cells) + 1 and cells[-1] != "" and cells[0][:1] != "#"
+        if has_extra_cell and (is_quoted or self.delimiter in " \t"):
+            return Line(header.number, ["", *header.cells])
+        return header
+
+    def _split_quoted(self, number: int, raw_lines: list[str]) -> list[str]:
+        """Split a row with quotation marks. The csv module does not tell which spaces are inside of them."""
+        cells = []
+        for quoted, unquoted in self._cell.findall("".join(raw_lines)):
+            # A cell such as `"big" one` stays as it is, unless it runs on into other lines or has backslashes.
+            if unquoted[:1] == '"' and (len(raw_lines) > 1 or '\\"' in unquoted):
                 raise InvalidArgument(
-                    f"{self._name}, line {number}: a quotation mark is not closed",
+                    f"{self._name}, line {number}: a quotation mark is not closed, or is escaped with a backslash",
                     'write a " within a cell as "", in a quoted cell',
                 )
-            # The csv module drops the marks of a cell such as `"big" one`, so split the line again.
-            cells = [(unquoted or quoted.replace('""', '"')).strip() for quoted, unquoted in self._cell.findall(raw)]
-            return [cell[1:-1].replace('\\"', '"') if ESCAPED.fullmatch(cell) else cell for cell in cells]
+            cells.append(unquoted.strip() or quoted.replace('""', '"'))
 
-        if len(raw_lines) > 1 and len(row) > 1 and self._could_be_rows(row):
-            self.merged[number] = next(index for index, cell in enumerate(row) if "\n" in cell or "\r" in cell)
-        for index, cell in enumerate(row):
-            if cell != cells[index] and '"{}"'.format(cell.replace('"', '""')) in raw:
-                cells[index] = padded = Padded(cells[index])
-                padded.whole = cell
+        if len(raw_lines) > 1 and self._could_be_rows(cells):
+            self.merged[number] = next(index for index, cell in enumerate(cells) if "\n" in cell or "\r" in cell)
         return cells
 
     def _could_be_rows(self, row: list[str]) -> bool:

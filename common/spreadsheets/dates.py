@@ -2,7 +2,7 @@
 
 import re
 from contextlib import suppress
-from datetime import datetime, time
+from datetime import datetime
 from functools import lru_cache
 from typing import Final
 
@@ -14,16 +14,16 @@ FORMATS: Final = (
     "%d.%m.%Y", "%d/%m/%Y", "%m/%d/%Y", "%d-%m-%Y", "%m-%d-%Y", "%Y-%m-%d", "%Y/%m/%d", "%Y.%m.%d",
     "%d %b %Y", "%d %B %Y", "%d-%b-%Y", "%b %d, %Y", "%B %d, %Y", "%b %d %Y", "%B %d %Y",
 )  # fmt: skip
-WITH_TIME: Final = re.compile(r"(.+?),?[ T]+(\d\d?)(:\d\d\S*?)\s?([AP]M)?", re.IGNORECASE)
+TIME_FORMATS: Final = ("", " %H:%M", " %H:%M:%S", " %I:%M %p", " %I:%M:%S %p")
 
 
 def choose_date_format(table: TableFile, column: int) -> str:
     """Return the format that reads the most cells from the top. Raises InvalidArgument if two formats disagree."""
     formats = [*FORMATS]
     first_lines = dict[str, int]()  # The line of each different date that is not in ISO format.
-    for number, cells in table.lines:
+    for number, cells in table:
         text = cells[column]
-        if text and text not in first_lines and parse_date(text, None) is None:
+        if text and text not in first_lines and parse_iso_date(text) is None:
             # A cell that no remaining format reads is a missing value, or is reported when it is converted.
             if fitting_formats := [date_format for date_format in formats if parse_date(text, date_format)]:
                 formats = fitting_formats
@@ -41,21 +41,20 @@ def choose_date_format(table: TableFile, column: int) -> str:
     return formats[0]
 
 
-@lru_cache(maxsize=4096)
-def parse_date(text: str, date_format: str | None) -> datetime | None:
-    """Parse a date in `date_format` or in ISO format, which a time of day may follow. Return None for other text."""
+def parse_iso_date(text: str) -> datetime | None:
+    """Parse a date in ISO format, which a time of day may follow. Return None for other text."""
     with suppress(ValueError):
-        if date_format is None:
-            return datetime.fromisoformat(text)
-        with suppress(ValueError):
-            return datetime.strptime(text, date_format)
-        if (match := WITH_TIME.fullmatch(text[:100])) is None:
-            return datetime.fromisoformat(text)
-
-        day, hour, rest, half = match.groups()
-        if half:
-            hour = datetime.strptime(hour + half, "%I%p").strftime("%H")
-        with suppress(ValueError):
-            return datetime.combine(datetime.strptime(day, date_format), time.fromisoformat(hour.zfill(2) + rest))
         return datetime.fromisoformat(text)
     return None
+
+
+@lru_cache(maxsize=4096)
+def parse_date(text: str, date_format: str) -> datetime | None:
+    """Parse a date in `date_format` or in ISO format, which a time of day may follow. Return None for other text."""
+    iso_date = parse_iso_date(text)
+    if iso_date and date_format in FORMATS:  # None of these formats contradicts ISO, which is far quicker to parse.
+        return iso_date
+    for time_format in TIME_FORMATS:
+        with suppress(ValueError, re.PatternError):  # `date_format` may have the hours already.
+            return datetime.strptime(text, date_format + time_format)
+    return iso_date

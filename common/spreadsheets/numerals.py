@@ -11,6 +11,8 @@ from typing import Final
 POINT = "."
 COMMA = ","
 OTHER_MARK: Final = {POINT: COMMA, COMMA: POINT}
+MISSING_MARKERS: Final = frozenset(("n/a", "#n/a", "<na>", "na", "null"))  # In lower case.
+NOT_FINITE: Final = re.compile(r"[+-]?inf(inity)?|nan", re.IGNORECASE)
 # Swiss spreadsheets separate thousands with an apostrophe; French and Swedish spreadsheets use a space.
 _GAPS: Final = "' "
 # Full-width forms are the same digits and signs. Superscripts, fractions and circled digits are not.

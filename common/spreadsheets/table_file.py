@@ -5,36 +5,32 @@ It returns every cell as a string, and leaves its meaning to the caller.
 """
 
 import re
-from collections.abc import Callable, Collection, Iterable, Iterator
-from itertools import dropwhile, islice
-from pathlib import Path
+from bisect import bisect
+from collections.abc import Collection, Iterable, Iterator
+from itertools import dropwhile
 from typing import BinaryIO, Final, NamedTuple
 
-from ..errors import InvalidArgument
-from ..text.decoding import UTF8_BOM, UTF16_BOMS
-from .csv_rows import CsvRows, Line, decode_table
+from ..errors import InvalidArgument, shown
+from ..text.decoding import UTF8_BOM, text_of
+from .csv_rows import CsvRows, Line
+from .csv_writer import CUT_SUFFIX, Text, strip_apostrophe
+from .header import find_header
 from .numerals import COMMA, POINT, guess_decimal_mark, is_number
 
 BYTES_MAX: Final = 256 << 20
 LINE_BYTES_MAX: Final = 64 << 20
-TOP_LINES: Final = 1_000  # The header is sought among this many rows.
 # The header of an index column that pandas has written, or has read back and written again.
 INDEX: Final = re.compile(r"(Unnamed: \d+(\.\d+)?)?")
-NAME: Final = re.compile(r"[^\W\d][\w.-]*")
-ZIP = b"PK\x03\x04"
-OLD_EXCEL = b"\xd0\xcf\x11\xe0"
-
-Cell = tuple[int, int, str]  # A line number, a column index and a string.
+ZIP: Final = b"PK\x03\x04"
+ENCODING_HINT: Final = 'save it as "CSV UTF-8", or name its encoding if the command has the option: --encoding cp1252'
 
 
-class Lines:
-    """Rows that are read again for each iteration."""
+class Cell(NamedTuple):
+    """The string in a cell, with its line number and the index of its column."""
 
-    def __init__(self, read: Callable[[], Iterator[Line]]) -> None:
-        self._read = read
-
-    def __iter__(self) -> Iterator[Line]:
-        return self._read()
+    line: int
+    column: int
+    text: str
 
 
 class Layout(NamedTuple):
@@ -48,87 +44,158 @@ class Layout(NamedTuple):
     hint: str = ""
 
 
-class TableFile(NamedTuple):
-    """The header and rows of a file. All rows have as many cells as the header."""
+class TableFile:
+    """A CSV file or a workbook. Iterating yields the rows, each with a cell for each of the `names`.
 
-    name: str
-    header: Line
-    lines: Iterable[Line]
-    delimiter: str  # Empty for a workbook.
-    has_title: bool
-    has_empty_cells: bool
-    repeats: list[int]  # The lines that repeat the header.
-    comments: list[int]
-    hidden: list[int]  # The rows that a workbook hides.
-    is_marked: bool  # Whether the file starts with a byte order mark.
-    merged: dict[int, int]  # For each line in which stray quotation marks may have merged rows, the cell's column.
+    `skipped` maps the number of each line that is left out to what the line holds, and callers may add to it. `merged`
+    maps each line in which stray quotation marks may have merged rows to the column of that cell. `remarks` has the
+    rows that may be remarks: each incomplete row that starts with #, and the last row.
+    """
 
-    def column(self, index: int) -> list[str]:
-        return [line.cells[index] for line in self.lines]
+    def __init__(self, data: bytes, name: str, layout: Layout) -> None:
+        """Parse the contents of the file that is called `name`. Raises InvalidArgument, with the line number."""
+        self.name = name
+        self.delimiter = ""  # A workbook has none.
+        self.skipped = dict[int, str]()
+        self.remarks = list[Line]()
+        self._hint = layout.hint
+        self._rows: Iterable[Line]
+        merged = dict[int, int]()
 
-    def describe_position(self, line: int, index: int) -> str:
+        if data.startswith(ZIP):
+            from .workbook import Sheet  # It imports openpyxl, which is slow.
+
+            if layout.delimiter or layout.encoding:
+                raise InvalidArgument(f"{name} is a workbook", "leave out --delimiter and --encoding")
+            sheet = Sheet(data, name, layout.sheet)
+            self._rows = sheet.lines
+            header = find_header(name, sheet.lines, layout.header_line, layout.names, [])
+            sheet.fill_merged(header)
+        elif layout.sheet is not None:
+            raise InvalidArgument(f"{name} is not a workbook, so it has no sheet {layout.sheet!r}", "leave out --sheet")
+        else:
+            self._rows = rows = CsvRows(text_of(data, name, layout.encoding, ENCODING_HINT), name, layout.delimiter)
+            header = rows.add_row_names(find_header(name, rows, layout.header_line, layout.names, rows.first_lines))
+            self.delimiter = rows.delimiter
+            merged = rows.merged
+
+        self.header_line = header.number
+        self.has_title = next(iter(self._rows)).number < header.number
+        self._columns, repeats = self._check_rows(header.cells)
+        self.merged = {line: bisect(self._columns, index) - 1 for line, index in merged.items() if line > header.number}
+
+        self.names = [" ".join(header.cells[index].split()) for index in self._columns]
+        if self.names[0].startswith("#") and self.names[0][1:].strip().isidentifier():
+            self.names[0] = self.names[0][1:].strip()
+        # The file may come from `job result --csv` if it has a byte order mark or starts with that command's columns.
+        self._may_be_export = data.startswith(UTF8_BOM) or self.names[:2] == ["id", "status"]
+        if self._may_be_export:
+            self.names = [strip_apostrophe(name) or name for name in self.names]
+
+        # The name of a single column of words can be one of the words.
+        other_cells = (cells[0] for _, cells in self if cells[0] not in header.cells)
+        if len(self.names) > 1 or (repeats and {*map(is_number, other_cells)} == {True}):
+            self.skipped |= dict.fromkeys(repeats, "its header again")
+
+    def __iter__(self) -> Iterator[Line]:
+        for line in self._rows:
+            number, cells = line
+            if number <= self.header_line or number in self.skipped:
+                continue
+            if len(cells) != len(self._columns):
+                line = Line(number, [cells[index] for index in self._columns])
+            if self._may_be_export and any(text[:1] == "'" or text[-3:] == "out" for text in cells):
+                line = Line(number, [self._restore_exported(number, *cell) for cell in enumerate(line.cells)])
+            yield line
+
+    def describe_position(self, line: int, column: int) -> str:
         """Describe the position of a cell for an error message."""
-        return f"{self.name}, line {line}, column {self.header.cells[index]!r}"
+        return f"{self.name}, line {line}, column {self.names[column]!r}"
 
     def find_decimal_mark(self, cells: Iterable[Cell], hint: str) -> str:
         """Return the decimal separator of the numbers in these cells.
 
-        Raises InvalidArgument with `hint` if the cells contradict each other, or if they are all ambiguous, as 1,234
-        is.
+        Raises InvalidArgument with `hint` if the cells contradict each other, or are all ambiguous, as 1,234 is.
         """
         # For each separator, the first cell that proves it, and the first cell that only suggests it.
         certain = dict[str, Cell]()
         uncertain = dict[str, Cell]()
         for cell in cells:
-            if mark_and_certainty := guess_decimal_mark(cell[2]):  # The last item of a cell is its string.
-                (certain if mark_and_certainty[1] else uncertain).setdefault(mark_and_certainty[0], cell)
+            if guess := guess_decimal_mark(cell.text):
+                mark, is_certain = guess
+                (certain if is_certain else uncertain).setdefault(mark, cell)
 
         if len(certain) == 1:
             return next(iter(certain))
-        # Without proof, assume a point, unless an ambiguous cell has a comma or the file's delimiter is one that goes
-        # with decimal commas.
+        # Without proof, assume a point, unless a cell has a comma or the delimiter goes with decimal commas.
         if not certain and COMMA not in uncertain and not (uncertain and self.delimiter in (";", "\t")):
             return POINT
 
         # Report the two cells that contradict each other, or else the first ambiguous cell.
-        ambiguous_cells = sorted(certain.values()) or [min(uncertain.values())]
-        line_numbers = " and ".join(dict.fromkeys(str(cell[0]) for cell in ambiguous_cells))
-        raise InvalidArgument(
-            f"{self.name}, line {line_numbers}: a comma or point there could be a decimal mark or a thousands "
-            "separator, as in "
-            + " and ".join(
-                f"{text!r} in the column {self.header.cells[index]!r}" for _, index, text in ambiguous_cells
-            ),
-            hint,
-        )
+        cells = sorted(certain.values()) or [min(uncertain.values())]
+        lines = " and ".join(dict.fromkeys(str(cell.line) for cell in cells))
+        examples = " and ".join(f"{cell.text!r} in the column {self.names[cell.column]!r}" for cell in cells)
+        problem = f"a comma or point there could be a decimal mark or a thousands separator, as in {examples}"
+        raise InvalidArgument(f"{self.name}, line {lines}: {problem}", hint)
 
-    def check_names(self, indexes: Iterable[int], hint: str = "") -> None:
-        """Raise InvalidArgument if one of these columns has no name or a repeated name, or if the names are numbers."""
-        position = f"{self.name}, line {self.header.number}"
+    def check_names(self, columns: Iterable[int]) -> None:
+        """Raise InvalidArgument if one of these columns has no name, or the name of another one."""
+        position = f"{self.name}, line {self.header_line}"
         seen = set[str]()
-        for index in indexes:
-            if not (name := self.header.cells[index]):
-                raise InvalidArgument(f"{position}: column {index + 1} has no name", f"name each column{hint}")
+        for column in columns:
+            if not (name := self.names[column]):
+                raise InvalidArgument(f"{position}: column {column + 1} has no name", f"name each column{self._hint}")
             if name in seen:
-                raise InvalidArgument(f"{position}: two columns are called {name!r}", f"give each a unique name{hint}")
+                raise InvalidArgument(f"{position}: two columns are called {name!r}", f"rename one{self._hint}")
             seen.add(name)
 
-        # Whole numbers, such as years, are accepted as names.
-        if seen and all(is_number(name) and not name.isdecimal() for name in seen):
-            raise InvalidArgument(
-                f"{position}: the header has numbers instead of names", f"the first line names the columns{hint}"
-            )
+    def _check_rows(self, names: list[str]) -> tuple[list[int], list[int]]:
+        """Check the width of each row, and skip comments. Return the columns in use and the repeated headers' lines."""
+        width = len(names)
+        unused_columns = {index for index in range(width) if not names[index]}
+        repeats = list[int]()
+        odd_line = Line(self.header_line, names)  # The shortest row, or the first that is too long.
+        last_row = odd_line
 
+        for line in dropwhile(lambda line: line.number <= self.header_line, self._rows):
+            cells = line.cells
+            if cells[0] in names and self._repeats_header(line, names):  # The first test rules out most rows quickly.
+                repeats.append(line.number)
+            elif cells[0][:1] == "#" and _is_comment(cells, width):
+                self.skipped[line.number] = "a comment"
+            elif any(cells[width:]):
+                odd_line = line
+                break
+            else:
+                last_row = line
+                if "" in cells and "".join(cells).startswith("#"):
+                    self.remarks.append(line)
+                if len(cells) < len(odd_line.cells):
+                    odd_line = line
+                if unused_columns:
+                    unused_columns -= {index for index, cell in enumerate(cells) if cell}
 
-def fold_name(name: str) -> str:
-    """Return a name in lower case, with underscores in place of spaces and hyphens."""
-    return re.sub(r"[\s_-]+", "_", name.casefold())
+        columns = [index for index in range(width) if index not in unused_columns]
+        if not columns[-1] < len(odd_line.cells) <= width:
+            problem = f"{self.name}, line {odd_line.number}: {len(odd_line.cells)} values, {shown(odd_line.cells)}"
+            raise InvalidArgument(problem, f"there are {width} columns: {', '.join(names[:20])}{self._hint}")
+        self.remarks = [Line(number, [cells[i] for i in columns]) for number, cells in [*self.remarks, last_row]]
+        return columns, repeats
 
+    def _repeats_header(self, line: Line, names: list[str]) -> bool:
+        """Return whether a row repeats the header. Raises InvalidArgument if it does so in another order."""
+        if line.cells != names and sorted(line.cells) == sorted(names):
+            problem = f"{self.name}, line {line.number} repeats the header with its columns in another order"
+            raise InvalidArgument(problem, "submit the joined files one by one")
+        return names in (line.cells, ["", *line.cells])  # The header may have an empty name for R's row names.
 
-def read_table(path: Path) -> TableFile:
-    """Read a file whose layout is not known. Raises OSError or InvalidArgument."""
-    with path.open("rb") as file:
-        return parse_table(read_data(file, str(path)), str(path), Layout())
+    def _restore_exported(self, line: int, column: int, text: str) -> str:
+        """Remove the apostrophe with which `job result --csv` marks a string. Raise InvalidArgument for a cut cell."""
+        if len(text) > 1_000 and CUT_SUFFIX.search(text[-50:]):
+            problem = f"{self.describe_position(line, column)} was cut off when it was saved"
+            raise InvalidArgument(problem, "restore its value")
+        original = strip_apostrophe(text)
+        return text if original is None else Text(original)
 
 
 def read_data(file: BinaryIO, name: str) -> bytes:
@@ -145,218 +212,6 @@ def read_data(file: BinaryIO, name: str) -> bytes:
             problem = f"{name} holds more than {BYTES_MAX >> 20} MiB"
             raise InvalidArgument(problem, "split it into several files, or use JSON Lines")
     return bytes(data)
-
-
-def parse_table(data: bytes, name: str, layout: Layout) -> TableFile:
-    """Parse a CSV file or a workbook, whose file is called `name`. Raises InvalidArgument, with the line number."""
-    if data.startswith(OLD_EXCEL):
-        raise InvalidArgument(f"{name} is an old or encrypted Excel file", "save it as .xlsx or CSV without a password")
-
-    rows: Iterable[Line]
-    delimiter = ""
-    hidden = list[int]()
-    merged = dict[int, int]()
-    if data.startswith(ZIP):
-        from .workbook import Sheet  # It imports openpyxl, which is slow.
-
-        sheet = Sheet(data, name, layout.sheet)
-        rows = sheet.lines
-        header = _find_header(name, rows, layout, [])
-        sheet.fill_merged(header)
-        hidden = [number for number in sheet.hidden if number > header.number]
-    elif layout.sheet is not None:
-        raise InvalidArgument(f"{name} is not a workbook, so it has no sheet {layout.sheet!r}", "leave out the sheet")
-    else:
-        csv_rows = CsvRows(decode_table(data, name, layout.encoding), name, layout.delimiter)
-        header, rows = _align_columns(_find_header(name, csv_rows, layout, csv_rows.first_lines), csv_rows)
-        delimiter = csv_rows.delimiter
-        merged = csv_rows.merged
-
-    columns, repeats, comments, has_empty_cells = _check_rows(name, header, rows, layout.hint)
-    skipped = {*repeats, *comments}
-
-    def select_cells() -> Iterator[Line]:
-        for line in rows:
-            if line.number > header.number and line.number not in skipped:
-                yield line if len(line.cells) == len(columns) else Line(line.number, [line.cells[i] for i in columns])
-
-    names = [" ".join(header.cells[index].split()) for index in columns]
-    if names[0].startswith("#") and names[0][1:].strip().isidentifier():  # numpy.savetxt writes such a header.
-        names[0] = names[0][1:].strip()
-    has_title = next(iter(rows)).number < header.number
-    is_marked = data.startswith((UTF8_BOM, *UTF16_BOMS))
-    merged = {line: columns.index(index) for line, index in merged.items() if line > header.number and index in columns}
-    lines = Lines(select_cells)
-    return TableFile(
-        name,
-        Line(header.number, names),
-        lines,
-        delimiter,
-        has_title,
-        has_empty_cells,
-        repeats,
-        comments,
-        hidden,
-        is_marked,
-        merged,
-    )
-
-
-def _find_header(name: str, rows: Iterable[Line], layout: Layout, raw_lines: list[str]) -> Line:
-    """Return the line that has the expected names, or else the first line that is neither a title nor a comment."""
-    first_number = layout.header_line or 1
-    lines = [*islice(dropwhile(lambda line: line.number < first_number, rows), TOP_LINES)]
-    if not lines or layout.header_line not in (None, lines[0].number):
-        raise InvalidArgument(f"{name}, line {first_number}: there is no header", "the first line names the columns")
-    if layout.header_line:
-        return lines[0]
-
-    width = max(map(_count_filled, [line for line in lines if line.cells[0][:1] != "#"] or lines))
-    names = {*map(fold_name, layout.names)}
-    for line in lines if names else ():
-        if _count_filled(line) >= min(2, width) and names <= {fold_name(cell[:200]) for cell in line.cells}:
-            return line
-
-    for index, line in enumerate(lines[:-1]):
-        if line.cells[0].startswith("#") and line.cells[0] != "#":
-            if _count_filled(line) == width and _is_commented_header(name, lines[index:]):
-                return line
-        elif not _is_title(name, lines, index, width, raw_lines):
-            return line
-    return lines[-1]
-
-
-def _is_title(name: str, lines: list[Line], index: int, width: int, raw_lines: list[str]) -> bool:
-    """Return whether the line at `index` is a title. Raises InvalidArgument if it could equally be the header."""
-    line, below, *later_lines = lines[index:]
-    if _is_data(below):
-        return False
-
-    is_set_apart = below.number > line.number + 1 and not any("\n" in cell for cell in line.cells)
-    # The header `,x` has an unnamed index, and so is no title although it fills one cell.
-    fills_one_cell = _count_filled(line) == 1 < width and bool(line.cells[0] or width > 2 or index)
-    is_narrow = not any(line.cells[width - 1 :])
-    if fills_one_cell or (is_narrow and is_set_apart):
-        return True
-
-    # A title as wide as the table differs from the rows by the empty line below it, or by a space after its comma.
-    if later_lines and _count_filled(below) == width and below.cells[0][:1] != "#":
-        raw_line, raw_below = ("".join(raw_lines[row.number - 1 : row.number]) for row in (line, below))
-        is_prose = ", " in raw_line and "," in raw_below and ", " not in raw_below and '"' not in raw_line
-        if is_prose or (is_set_apart and later_lines[0].number == below.number + 1):
-            raise _make_header_error(name, line, below, "a title")
-    return False
-
-
-def _is_data(line: Line) -> bool:
-    return any(map(is_number, line.cells)) and not line.cells[0].startswith("#")
-
-
-def _count_filled(line: Line) -> int:
-    return sum(map(bool, line.cells))
-
-
-def _is_commented_header(name: str, lines: list[Line]) -> bool:
-    """Return whether the first line, which starts with #, is the header of the others, as #SampleID is."""
-    if _is_data(lines[1]):
-        return True
-
-    line = lines[0]
-    rows = [row for row in lines[1:] if row.cells[0][:1] != "#"]
-    cells = [line.cells[0][1:].strip(), *line.cells[1:]]
-    if len(cells) < 2 or not NAME.match(cells[0]) or not all(map(NAME.fullmatch, cells[1:])):
-        return False
-    # If only the first row lacks numbers, that row is the header.
-    has_numbers = [any(map(is_number, row.cells)) for row in rows]
-    if any(has_numbers) and not has_numbers[0]:
-        return False
-    if line.cells[0][1] == " " and NAME.fullmatch(cells[0]) and rows[:1] == lines[1:2]:
-        raise _make_header_error(name, line, lines[1], "a comment")
-    return line.cells[0][1] != " "
-
-
-def _make_header_error(name: str, line: Line, below: Line, alternative: str) -> InvalidArgument:
-    return InvalidArgument(
-        f"{name}, line {line.number} could be {alternative} or the header",
-        f"give --header-line {line.number} or --header-line {below.number}",
-    )
-
-
-def _align_columns(header: Line, csv_rows: CsvRows) -> tuple[Line, Iterable[Line]]:
-    """Return the header and the rows, with runs of spaces as one delimiter, and an empty name for R's row names."""
-    rows: Iterable[Line] = csv_rows
-    if csv_rows.delimiter == " ":
-        # If the header has no runs of spaces, the empty cells in a row of its width are missing values.
-        width = len(header.cells) if all(header.cells) else 0
-        header = Line(header.number, [*filter(None, header.cells)])
-        rows = Lines(
-            lambda: (line if len(line.cells) == width else Line(line[0], [*filter(None, line[1])]) for line in csv_rows)
-        )
-
-    # R separates cells with whitespace or quotes them, and its row names make each row one cell longer than the header.
-    number, cells = next((line for line in rows if line.number > header.number), header)
-    is_quoted = all(line[:1] == '"' for line in csv_rows.first_lines[header.number - 1 : number])
-    has_extra_cell = len(cells) == len(header.cells) + 1 and cells[-1] != "" and cells[0][:1] != "#"
-    if has_extra_cell and (is_quoted or csv_rows.delimiter in " \t"):
-        header = Line(header.number, ["", *header.cells])
-    return header, rows
-
-
-def _check_rows(
-    name: str, header: Line, rows: Iterable[Line], hint: str
-) -> tuple[list[int], list[int], list[int], bool]:
-    """Check the width of each row.
-
-    Returns the columns in use, the lines of repeated headers, the lines of comments, and whether any cell is empty.
-    """
-    names = header.cells
-    name_set = {*names}
-    width = len(names)
-    repeats = list[int]()
-    comments = list[int]()
-    unused_columns = {index for index in range(width) if not names[index]}
-    has_words = width - len(unused_columns) > 1  # Only a single column needs the test for words.
-    has_numbers = False
-    has_empty_cells = False
-    shortest = header
-
-    for line in dropwhile(lambda line: line.number <= header.number, rows):
-        cells = line.cells
-        if cells[0] in name_set and _repeats_header(name, line, names):  # The first test rules out most rows quickly.
-            repeats.append(line.number)
-        elif cells[0][:1] == "#" and _is_comment(cells, width):
-            comments.append(line.number)
-        else:
-            if len(cells) < len(shortest.cells) or any(cells[width:]):
-                shortest = line
-                if len(cells) > width:
-                    break
-            has_empty_cells |= "" in cells
-            if unused_columns:
-                unused_columns -= {index for index, cell in enumerate(cells) if cell}
-            if not has_words:
-                has_numbers = True
-                has_words = not all(map(is_number, filter(None, cells)))
-
-    columns = [index for index in range(width) if index not in unused_columns]
-    if not columns[-1] < len(shortest.cells) <= width:
-        raise InvalidArgument(
-            f"{name}, line {shortest.number}: {len(shortest.cells)} values",
-            f"there are {width} columns: {', '.join(names[:20])}{hint}",
-        )
-    if len(columns) == 1 and (has_words or not has_numbers):
-        repeats = []  # The name of a single column of words can be one of the words.
-    return columns, repeats, comments, has_empty_cells
-
-
-def _repeats_header(name: str, line: Line, names: list[str]) -> bool:
-    """Return whether a row repeats the header. Raises InvalidArgument if it does so in another order."""
-    if names in (line.cells, ["", *line.cells]):  # The header may have an empty name for R's row names.
-        return True
-    if sorted(line.cells) == sorted(names):
-        problem = f"{name}, line {line.number} repeats the header with its columns in another order"
-        raise InvalidArgument(problem, "submit the joined files one by one")
-    return False
 
 
 def _is_comment(cells: list[str], width: int) -> bool:

@@ -34,12 +34,6 @@ class Candidate(NamedTuple):
     may_be_mean: bool
 
 
-def is_summary(line: Line) -> bool:
-    """Return whether the first filled cell of a row is a word such as Total or Mean."""
-    label = next(filter(None, line.cells), "").lower()
-    return bool(TOTAL.fullmatch(label) or WORD.fullmatch(label.removesuffix(":")))
-
-
 def find_totals(lines: Iterable[Line], first_column: int) -> dict[int, int]:
     """Map the line number of each possible total to its label's column. Columns before `first_column` are an index."""
     candidates = list[Candidate]()

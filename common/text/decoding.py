@@ -1,7 +1,7 @@
 """Decodes text files in UTF-8, with or without a byte order mark, or in UTF-16 as PowerShell 5 writes it.
 
 All user-supplied text files and stdin are read through this module. Other encodings cannot be told apart, and a wrongly
-decoded character would go unnoticed. So they are refused, with the line number.
+decoded character would go unnoticed. So they are refused, with the line number, unless the user names one.
 """
 
 import codecs
@@ -31,19 +31,26 @@ def read_text(path: Path | str) -> str:
     return text_of(Path(path).read_bytes(), str(path))
 
 
-def text_of(data: bytes, name: str) -> str:
-    """Decode `data`, removing a byte order mark but keeping line endings.
+def choose_codec(data: bytes) -> str:
+    """Return the codec that the byte order mark of `data` declares, or else UTF-8."""
+    return "utf-16" if data.startswith(UTF16_BOMS) else "utf-8"
 
-    Raises InvalidArgument, with `name` in its message, if the data is not valid text.
+
+def text_of(data: bytes, name: str, encoding: str | None = None, hint: str = SAVE_AS) -> str:
+    """Decode `data`, removing a byte order mark but keeping line endings. `encoding` replaces the usual codec.
+
+    Raises InvalidArgument, with `name` in its message, if the data is not valid text. `hint` is for a wrong byte.
     """
+    codec = encoding or choose_codec(data)
     try:
-        text = data.decode("utf-16" if data.startswith(UTF16_BOMS) else "utf-8-sig")
+        text = data.decode(codec).removeprefix("\ufeff")
+    except LookupError:
+        raise InvalidArgument(f"there is no encoding {codec!r}", "give a name such as cp1252 or utf-16") from None
     except UnicodeDecodeError as error:
-        if error.encoding != "utf-8":  # The error came from the UTF-16 decoder.
+        if codec == "utf-16":
             raise _make_utf16_error(name) from error
-        # The error's position refers to its own copy of the data, which lacks the byte order mark.
         line = error.object.count(b"\n", 0, error.start) + 1
-        raise _make_utf8_error(name, line, error.object[error.start]) from error
+        raise _make_byte_error(name, line, error.object[error.start], codec, hint) from error
     if "\0" in text:
         raise _make_null_byte_error(name, text.count("\n", 0, text.index("\0")) + 1)
     return text
@@ -58,7 +65,7 @@ def text_lines(file: BinaryIO, name: str = "stdin", size_max: int = LINE_MAX) ->
         try:
             text = line.decode()
         except UnicodeDecodeError as error:
-            raise _make_utf8_error(name, number, line[error.start]) from error
+            raise _make_byte_error(name, number, line[error.start], "utf-8", SAVE_AS) from error
         if "\0" in text:
             raise _make_null_byte_error(name, number)
         yield text
@@ -155,8 +162,8 @@ def _convert_utf16(first: bytes, file: BinaryIO, name: str) -> Iterator[bytes]:
         raise _make_utf16_error(name) from error
 
 
-def _make_utf8_error(name: str, line: int, byte: int) -> InvalidArgument:
-    return InvalidArgument(f"{name}, line {line}: the byte 0x{byte:02x} is no UTF-8", SAVE_AS)
+def _make_byte_error(name: str, line: int, byte: int, codec: str, hint: str) -> InvalidArgument:
+    return InvalidArgument(f"{name}, line {line}: the byte 0x{byte:02x} is no {codec.upper()}", hint)
 
 
 def _make_null_byte_error(name: str, line: int) -> InvalidArgument:

@@ -9,8 +9,8 @@ import numpy as np
 
 from ...common.errors import InvalidArgument, NotFound
 from ...common.spreadsheets.numerals import parse_number
-from ...common.spreadsheets.table_file import read_table
-from .columns import series_of
+from ...common.spreadsheets.table_file import Cell, Layout, TableFile, read_data
+from .columns import find_series
 from .line import Floats, Lines
 
 # This environment variable holds the path of the CSV file to forecast. The pool's processes inherit it.
@@ -59,22 +59,25 @@ def read_csv(path: Path) -> Series:
     the line and column, if a value is not a finite number.
     """
     try:
-        table, indexes = series_of(read_table(path))
+        with path.open("rb") as file:
+            table = TableFile(read_data(file, str(path)), str(path), Layout())
     except (FileNotFoundError, IsADirectoryError) as error:
         raise NotFound(f"there is no file {path}", "give a CSV file with one column for each asset") from error
 
+    lines, indexes = find_series(table)
+
     # Decide from all cells whether the file uses a decimal point or a decimal comma.
-    numbers = ((line.number, index, line.cells[index]) for index in indexes for line in table.lines)
+    numbers = (Cell(line.number, index, line.cells[index]) for index in indexes for line in lines)
     decimal_mark = table.find_decimal_mark(
         numbers, "save the numbers without thousands separators, and with a decimal point"
     )
-    names = [table.header.cells[index] for index in indexes]
+    names = [table.names[index] for index in indexes]
     values = [
         [
             _parse_number(path, line, name, cells[index], decimal_mark)
             for name, index in zip(names, indexes, strict=True)
         ]
-        for line, cells in table.lines
+        for line, cells in lines
     ]
 
     if len(values) < STEPS_MIN:
@@ -109,9 +112,8 @@ def _parse_number(path: Path, line: int, name: str, text: str, decimal_mark: str
     value = parse_number(text, decimal_mark)
     if not math.isfinite(value):
         problem = "is empty" if not text else f"is {text!r}"
-        raise InvalidArgument(
-            f"{path}, line {line}, column {name!r}: the value {problem}", "each value must be a finite number"
-        )
+        hint = "each value must be a finite number, and dates are written as 2026-03-01"
+        raise InvalidArgument(f"{path}, line {line}, column {name!r}: the value {problem}", hint)
     return value
 
 

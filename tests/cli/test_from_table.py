@@ -22,7 +22,7 @@ from penstock.cli.jobs.run import run
 from penstock.cli.jobs.submit import submit
 from penstock.common.errors import InvalidArgument
 from penstock.common.spreadsheets.csv_writer import Spreadsheet
-from penstock.common.spreadsheets.table_file import read_table
+from penstock.common.spreadsheets.table_file import Layout, TableFile
 from penstock.compute.tasks.signature import Signature
 
 JOBS = [{"sample": "007", "sigma": 0.1, "paths": 1000}, {"sample": "Ä 2", "sigma": 1250.5, "paths": 20}]
@@ -100,7 +100,8 @@ def test_a_workbook_with_doubts_is_refused(read):
         ("a\n1\n2\nlost\n", r"line 4, column 'a' has 'lost'.*--type a=str", {"types": ["a=str"]},
          [{"a": "1"}, {"a": "2"}, {"a": "lost"}]),
         ("Files\n\nname\nx\n", "could be a title.*--header-line", {"header_line": 3}, [{"name": "x"}]),
-        ("By:,me\na,b,c\n1,2,3\n", "line 2: 3 values.*--header-line", {"header_line": 2}, [{"a": 1, "b": 2, "c": 3}]),
+        ("By:,me\na,b,c\n1,2,3\n", "could be a title.*--header-line", {"header_line": 2}, [{"a": 1, "b": 2, "c": 3}]),
+        ("by:,me\na,b,c\n1,2,3\n", "line 2: 3 values.*--header-line", {"header_line": 2}, [{"a": 1, "b": 2, "c": 3}]),
         ("x,1\ny,2\n", "the number 1 instead of a name", {"header_line": 1}, [{"x": "y", "1": 2}]),
     ],
 )  # fmt: skip
@@ -249,8 +250,8 @@ def test_what_a_spreadsheet_shows_or_rounds_is_not_misread(read):
     [
         ("word\napple\nword\npear\n", ["apple", "word", "pear"], ""),
         ("word\nword\n", ["word"], ""),
-        ("word\n1\nword\n2\n", [1, 2], "repeats its header in line 3,"),
-        ("word,n\napple,1\nword,n\npear,2\n", ["apple", "pear"], "repeats its header in line 3,"),
+        ("word\n1\nword\n2\n", [1, 2], "its header again in line 3,"),
+        ("word,n\napple,1\nword,n\npear,2\n", ["apple", "pear"], "its header again in line 3,"),
     ],
 )
 def test_a_row_that_equals_the_header_is_never_dropped_silently(read, capsys, text, values, note):
@@ -258,11 +259,8 @@ def test_a_row_that_equals_the_header_is_never_dropped_silently(read, capsys, te
     assert note in capsys.readouterr().err
 
 
-def test_joined_files_of_r_repeat_a_header_that_lacks_the_column_of_row_names(tmp_path):
-    path = tmp_path / "p.csv"
-    path.write_text('"x","y"\n"1",5,6\n"x","y"\n"1",7,8\n')
-    table = read_table(path)
-    assert (table.repeats, table.column(1)) == ([3], ["5", "7"])
+def test_joined_files_of_r_repeat_a_header_that_lacks_the_column_of_row_names(read):
+    assert read('"x","y"\n"1",5,6\n"x","y"\n"1",7,8\n') == [{"x": 5, "y": 6}, {"x": 7, "y": 8}]
 
 
 def test_a_quoted_string_keeps_its_spaces(read):
@@ -279,19 +277,19 @@ def test_a_quoted_string_keeps_its_spaces(read):
         ("x,y\n192.168.100.101,1\n", ["192.168.100.101"], ""),
         ("x,y\n10³,1\n①,2\n1234 567,3\n1e999,4\n", ["10³", "①", "1234 567", "1e999"], ""),
         ("x,y\n+4917612345678,1\n", ["+4917612345678"], ""),
-        ("x,y\n3.9,1\n3.10,2\n", [3.9, 3.1], "'3.10', which is read as the number 3.1"),
+        ("x,y\n3.9,1\n3.10,2\n", [3.9, 3.1], ""),
         ("x,y\nFALSE,1\nNA,2\nTRUE,3\n", [False, None, True], ""),
         ("x,y\n1,1\nNA,2\n-Inf,3\n", [1.0, None, -math.inf], ""),
         ("x,y\nDE,1\nNA,2\n", ["DE", "NA"], ""),
-        ("x,y\nfalse,1\nauto,2\n", ["false", "auto"], "is passed as a string"),
-        ("x,y\n1234567890123456789,1\n7,2\n", [1234567890123456789, 7], "is read as the number"),
+        ("x,y\nfalse,1\nauto,2\n", ["false", "auto"], ""),
+        ("x,y\n1234567890123456789,1\n7,2\n", [1234567890123456789, 7], ""),
         ("x,y\n9007199254740993,1\n0.5,2\n", [9007199254740993, 0.5], ""),
         (",x\n2,a\n0,b\n1,c\n", ["a", "b", "c"], "skipped as an index"),
         ('"","x"\n"Mazda",1\n', [1], ""),
         ('"x" "y"\n"1" 4 "a b"\n', [4], "skipped as an index"),
         ("x,n,y\na,100,0.1\nb,100,0.3\nmean,100,0.9\n", ["a", "b", "mean"], ""),
         ("\ufeffid,status,x\r\nq/0,done,'007\r\nq/1,done,''a\r\n", ["007", "'a"], ""),
-        ("x,y\n'007,1\n", ["'007"], "keeps its apostrophe"),
+        ("x,y\n'007,1\n", ["'007"], ""),
         ("\ufeffx,y\na,1\n\ufeffx,y\nb,2\n", ["a", "b"], ""),
         ("\ufeffx\na\n\ufeffx\nb\n", ["a", "b"], ""),
         ("x,y\na,1\n# later\n# soon,\nb,2\n", ["a", "b"], "has a comment in line 3"),
@@ -299,12 +297,12 @@ def test_a_quoted_string_keeps_its_spaces(read):
         ("x,y\nred,1\n#00ff00,2\n", ["red", "#00ff00"], ""),
         ("#x\tsite\n#q2:types\tcategorical\nA\tgut\nB\tskin\n", ["A", "B"], "has a comment in line 2"),
         ("x,y\na,1\na Total,1\nb,2\n", ["a", "a Total", "b"], ""),
-        ('x\ty\n"5\\" disk"\t2\n', ['5" disk'], ""),
         ('x\n1\n""\n', [1], ""),
         ("x,y\n1,2\n,\n3,4\n,\n", [1, 3], ""),
-        ("x,y\nNA,1\n", ["NA"], "has nothing else"),
-        ("x,y\n2E3,1\n", [2000.0], "is read as the number"),
+        ("x,y\nNA,1\n", ["NA"], ""),
+        ("x,y\n2E3,1\n", [2000.0], ""),
         ("#x,y\n#ff0000,1\n#00ff00,2\n", ["#ff0000", "#00ff00"], ""),
+        ("x,y\na,b\n,# c\n#d,\n", ["a", None, "#d"], ""),
         ("x,y\na,1\nb,\n", ["a", "b"], ""),
         ('x\ty\n"big" one\t1\n', ['"big" one'], ""),
         pytest.param("x,y\n" + "a" * 200_000 + ",1\n", ["a" * 200_000], "", id="a long cell"),
@@ -320,10 +318,14 @@ def test_a_cell_keeps_its_value_or_the_user_is_told(read, capsys, text, values, 
     ("text", "cause"),
     [
         ("x,y\n1,1\n#2,2\n", "line 3, column 'x' has '#2'"),
-        ("x,y\n1,1\n#2,\n", "line 3 starts with '#2', so it could be a comment"),
-        ("x,y\na,1\n* measured twice,\n", "line 3 looks like a footnote"),
-        ("x,y\na,1\n\nAll values were measured twice,\n", "line 4 looks like a footnote"),
+        ("x,y\n1,1\n#2,\n", "line 3 could be a comment.*'#2'"),
+        ("x,y,z\n# checked, twice,\n1,2,3\n", "line 2 could be a comment"),
+        ('x\ty\n"5\\" disk"\t2\n', "line 2: a quotation mark .* is escaped with a backslash"),
+        ("x,y\na,1\nSource: WHO,\n", "line 3 could be .* a footnote"),
+        ("x,y\na,1\n* measured twice,\n", "line 3 could be .* a footnote"),
+        ("x,y\na,1\n\nAll values were measured twice,\n", "line 4 could be .* a footnote"),
         (",min,max\nbatch,,\na,1,2\n", "the header has several rows"),
+        ("x,y\n# later,\n", "the header has no rows below it"),
         ("x y\n1 2\n", "separated by spaces.*--delimiter"),
         ("x,y\na,b\ny,x\nc,d\n", "line 3 repeats the header with its columns in another order"),
         ("# x,y\na,b\nc,d\n", "could be a comment or the header"),
@@ -357,7 +359,7 @@ def test_the_columns_of_a_command_come_back_as_typed(tmp_path):
     ]
 
 
-def test_a_workbook_gives_what_its_sheet_shows(read, capsys):
+def test_a_workbook_gives_what_its_sheet_shows(read):
     book = workbook(["Study"], ["model", "mass", "volume"], ["tree", 1.125, "0,5"], [None, 2.375, 1])
     book.active.merge_cells("A1:C1")
     book.active.merge_cells("A3:A4")
@@ -365,11 +367,20 @@ def test_a_workbook_gives_what_its_sheet_shows(read, capsys):
     book.active["XFD3"].number_format = "0.00"
     jobs = [{"model": "tree", "mass": 1.125, "volume": 0.5}, {"model": "tree", "mass": 2.375, "volume": 1.0}]
     assert read(book, name="p.xlsx") == jobs
-    assert "hides line 4" in capsys.readouterr().err
     book.active["A5"] = "Second series"
     book.active.merge_cells("A5:C5")
     with pytest.raises(InvalidArgument, match="A5:C5 spans all columns"):
         read(book, name="p.xlsx")
+
+
+@pytest.mark.parametrize(("result", "cell"), [(b"><f>A2</f><v>2</v>", "2"), (b' t="str"><f>""</f><v></v>', "")])
+def test_a_formula_gives_its_stored_result(result, cell):
+    workbook(["a", "b"], [1, "=A2"]).save(made := io.BytesIO())
+    with ZipFile(made) as original, ZipFile(saved := io.BytesIO(), "w") as changed:
+        for name in original.namelist():
+            data = re.sub(rb"><f>A2</f><v ?(/>|></v>)", result, original.read(name))
+            changed.writestr(name, data.replace(b"fullCalcOnLoad", b"calcOnSave"))
+    assert [*TableFile(saved.getvalue(), "p.xlsx", Layout())] == [(2, ["1", cell])]
 
 
 def test_the_zero_that_stands_for_an_uncalculated_formula_is_refused(tmp_path):
@@ -380,7 +391,7 @@ def test_the_zero_that_stands_for_an_uncalculated_formula_is_refused(tmp_path):
                 data = re.sub(rb"</f><v ?(/>|></v>)", b"</f><v>0</v>", made.read(name))
                 changed.writestr(name, data.replace(b"fullCalcOnLoad", wish))
         with pytest.raises(InvalidArgument, match="B2 has a formula") if is_refused else nullcontext():
-            assert [*read_table(path).lines] == [(2, ["1", "0"])]
+            assert [*TableFile(path.read_bytes(), "p.xlsx", Layout())] == [(2, ["1", "0"])]
 
 
 def test_strings_survive_our_own_csv_and_a_workbook(read):

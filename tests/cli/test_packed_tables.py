@@ -1,12 +1,10 @@
-"""`--from` reads gzip files and pipes as it reads plain files, and names the compressions that it does not read."""
+"""`--from` reads gzip files and pipes as it reads plain files, and refuses other compressions."""
 
 import bz2
 import gzip
 import io
 import json
 import lzma
-import re
-import subprocess
 import tarfile
 import tracemalloc
 from pathlib import Path
@@ -83,7 +81,7 @@ def test_a_title_in_json_does_not_turn_csv_into_json_lines():
 @pytest.mark.parametrize("data", [CSV + b"3,c\n" * 30_000, LINES * 3_000], ids=["CSV", "JSON Lines"])
 def test_a_damaged_gzip_file_gives_no_job(data):
     whole = gzip.compress(data, 0)
-    changed = whole[:100] + b"\xff" + whole[101:]
+    changed = whole.replace(b"name", b"mane", 1)
     for damaged in whole[:5], whole[:-100], whole[:-1], changed, whole + b"more", whole[:10] + b"\xff" * 20:
         with pytest.raises(InvalidArgument, match=r"rows\.gz is a damaged or incomplete gzip file"):
             read("rows.gz", damaged)
@@ -104,28 +102,11 @@ def test_the_limit_counts_the_unpacked_bytes_of_csv_only(monkeypatch):
 
 
 @pytest.mark.parametrize(
-    ("data", "kind", "command"),
-    [
-        (bz2.compress(CSV), "bzip2", "bzip2 -dc"),
-        (lzma.compress(CSV), "xz", "xz -dc"),
-        (b"\x28\xb5\x2f\xfd\x04", "zstd", "zstd -dc"),
-        (b"\x04\x22\x4d\x18\x64", "lz4", "lz4 -dc"),
-        (make_zip("rows.csv"), "zip", "unzip -p"),
-        (make_zip("rows.csv", "README"), "zip", "unzip"),
-        (make_tar(), "tar", "tar -xf"),
-    ],
-    ids=lambda value: value if isinstance(value, str) else "",
+    "data",
+    [bz2.compress(CSV), lzma.compress(CSV), make_zip("rows.csv"), make_tar(), gzip.compress(gzip.compress(CSV))],
+    ids=["bzip2", "xz", "zip", "tar", "gzip twice"],
 )
-def test_another_compression_is_named_whatever_the_file_is_called(data, kind, command):
-    for path in "my rows.csv", "my rows.jsonl", "-":
-        with pytest.raises(InvalidArgument, match=f"with {kind},") as caught:
+def test_another_compression_is_refused_whatever_the_file_is_called(data):
+    for path in "rows.csv", "rows.jsonl", "-":
+        with pytest.raises(InvalidArgument, match=r"archive.*unpack it|unpack it.*archive"):
             read(path, data)
-        assert path == "-" or f"`{command} '{path}'`" in caught.value.hint
-
-
-@pytest.mark.slow
-def test_the_command_in_the_hint_unpacks_the_table():
-    with pytest.raises(InvalidArgument) as caught:
-        read("my rows.gz", gzip.compress(gzip.compress(LINES)))
-    command = re.search("`(.*)`", caught.value.hint)[1]
-    assert read("-", subprocess.check_output(command, shell=True)) == ROWS

@@ -9,9 +9,11 @@ from datetime import date, datetime
 
 import pytest
 from click.testing import CliRunner
+from openpyxl import Workbook
 
 from penstock.cli.common.options import Options
 from penstock.cli.jobs.from_table import Source
+from penstock.cli.jobs.run import run
 from penstock.cli.jobs.submit import submit
 from penstock.common.errors import InvalidArgument, TooLarge
 from penstock.compute.tasks.signature import Signature
@@ -111,14 +113,75 @@ def test_quotation_marks_that_may_merge_rows_are_refused(read):
         read('x,y\n1,a\n2,"b')
 
 
-@pytest.mark.parametrize("title", ["Payments, March\n", "Payments,March\n\n"])
-def test_a_title_as_wide_as_the_table_does_not_become_the_header(read, title):
+def test_quotation_marks_may_merge_the_rows_of_a_single_column(read):
+    text = 'x\na\n"b\nc\nd"\ne\n'
+    with pytest.raises(InvalidArgument, match=r"line 3, column 'x': a stray quotation mark.*x=str"):
+        read(text)
+    assert read(text, types=["x=str"]) == [{"x": "a"}, {"x": "b\nc\nd"}, {"x": "e"}]
+
+
+@pytest.mark.parametrize(
+    ("title", "table"),
+    [
+        ("Payments, north\n", "Name,City\nAda,Bonn\n"),
+        ("Payments,north\n\n", "Name,City\nAda,Bonn\n"),
+        ("Payments,March\n", "Name,City\nAda,Bonn\n"),
+        ("Payments,north\n", "name,city\nAda,Bonn\n"),
+        ("Payments,north\n", "Name,City\nAda,53111\nBo,01067\n"),
+    ],
+)
+def test_a_title_as_wide_as_the_table_does_not_become_the_header(read, title, table):
     def pay(name: str, city: str): ...
 
-    text = title + "name,city\nAda,Bonn\n"
     with pytest.raises(InvalidArgument, match=r"line 1 could be a title or the header.*--header-line"):
-        read(text)
-    assert read(text, pay) == [{"name": "Ada", "city": "Bonn"}]
+        read(title + table)
+    assert read(title + table, pay) == read(table, pay)
+    name = table.partition(",")[0]
+    assert read(title + table, types=[f"{name}=str"]) == read(table)
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "Name,City\nAda,Bonn\nBo,Köln\nCy,Ulm",
+        "Drug,Route\ncontrol,none\nAspirin,oral\nIbuprofen,oral",
+        "Sample,Dose\nControl,none\nA,5mg\nB,10mg",
+        "Name,Age\nAda,NA\nBo,3\nCy,4",
+        "Team,March,April\nRed,Ada,Bo\nBlue,Cy,Di\nGreen,Ed,Flo",
+        "name,month\nAda,March\nBo,April\nCy,May",
+        "Name,Mail\nAda,a@x.org\nBo,b@x.org\nCy,c@x.org",
+    ],
+)
+def test_an_ordinary_table_of_text_has_no_title(read, text):
+    assert len(read(text)) == 3
+
+
+@pytest.mark.parametrize("text", ['{"x": 1}\n', '[{"x": 1}]'])
+@pytest.mark.parametrize(
+    "option",
+    [
+        "--type=x=str",
+        "--decimal=,",
+        "--date-format=%Y",
+        "--skip-totals",
+        "--sheet=a",
+        "--header-line=1",
+        "--delimiter=;",
+    ],
+)
+def test_json_refuses_the_options_of_other_tables(text, option):
+    flag = option.partition("=")[0]
+    for command, words in (submit, ["q"]), (run, ["echo", "{x}"]):
+        words = ["--from=-", "--dry-run", option, *words]
+        with pytest.raises(InvalidArgument, match=f"{flag} is given, but stdin is JSON"):
+            CliRunner().invoke(command, words, text, obj=Options(), catch_exceptions=False)
+
+
+@pytest.mark.parametrize("option", [{"delimiter": ";"}, {"encoding": "cp1252"}])
+def test_a_workbook_refuses_the_options_of_csv(read, option):
+    Workbook().save(file := io.BytesIO())
+    with pytest.raises(InvalidArgument, match=r"is a workbook.*leave out"):
+        read(file.getvalue(), **option)
 
 
 def test_exact_names_match_first_and_two_matches_are_refused(read):
@@ -126,7 +189,7 @@ def test_exact_names_match_first_and_two_matches_are_refused(read):
 
     assert read("t,T,Max Steps,My Note\n1,2,3,a\n", cool) == [{"t": 1, "T": 2, "max_steps": 3, "My Note": "a"}]
     assert read("Max Steps\n3\n", cool, types=["Max Steps=str"]) == [{"max_steps": "3"}]
-    with pytest.raises(InvalidArgument, match="could both be max_steps"):
+    with pytest.raises(InvalidArgument, match="'max-steps' could be max_steps, but it is not the only match"):
         read("t,T,Max Steps,max-steps\n1,2,3,4\n", cool)
 
 

@@ -65,6 +65,7 @@ def test_three_decimals_are_no_thousands_in_a_plain_file(tmp_path: Path) -> None
         ("EUR;Gold\n1,08;1950\n1,09;1951.5\n", "line 2 and 3: a comma or point"),
         ("1.08,1950.5\n1.09,1951.0\n", "line 1: the header has numbers instead of names"),
         (",Gold\n1.08,1950.5\n1.05,1951.0\n", "line 1: column 1 has no name"),
+        ("When,Gold\n2026Q1,1\n2025Q4,2\n", "the value is '2026Q1'.*dates are written as 2026-03-01"),
         ("EUR\n€1.08\n€1.09\n", "line 2, column 'EUR': the value is '€1.08'"),
     ],
 )
@@ -78,7 +79,7 @@ def test_what_may_mean_two_things_is_refused(tmp_path: Path, text: str, said: st
     [
         "Date|3/2/2026 2:00 PM|3/2/2026 11:00 AM|3/2/2026 12:30 AM", "|2026-03|2026-02|2025-12",
         "Date|01/15/01|01/15/00|01/15/99", "Date|46084|46083|46082", "Month|Feb-26|Jan-26|Dec-25",
-        "When|2026Q1|2025Q4|2025Q3", "|2026|2025|2024", "Day|1 Feb 2026|31 Jan 2026|4 Jan 2026",
+        "|2026|2025|2024", "Day|1 Feb 2026|31 Jan 2026|4 Jan 2026",
     ],
 )  # fmt: skip
 def test_the_oldest_row_comes_first(tmp_path: Path, dates: str) -> None:
@@ -87,12 +88,12 @@ def test_the_oldest_row_comes_first(tmp_path: Path, dates: str) -> None:
 
 
 def test_dates_in_no_order_are_refused(tmp_path: Path) -> None:
-    with pytest.raises(InvalidArgument, match="line 4, column 'Date': '2026-01-02' is out of order"):
+    with pytest.raises(InvalidArgument, match="column 'Date' are out of order"):
         read(tmp_path, "Date,Sales\n2026-01-01,1\n2026-01-03,3\n2026-01-02,2\n")
 
 
 def test_serial_dates_in_no_order_are_refused(tmp_path: Path) -> None:
-    with pytest.raises(InvalidArgument, match="line 4, column 'Date': '46083' is out of order"):
+    with pytest.raises(InvalidArgument, match="column 'Date' are out of order"):
         read(tmp_path, "Date,Sales\n46082,1\n46084,3\n46083,2\n")
 
 
