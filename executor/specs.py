@@ -8,8 +8,9 @@ from collections.abc import Mapping, Sequence
 from types import FunctionType
 from typing import Any, NamedTuple
 
+from ..client.jobs.partials import check_partial_of_batch, flatten_partial, without_partial
 from ..client.jobs.reuse_options import reuse_ms_of
-from ..client.jobs.spec import JobSpec, Reuse, spec_for, with_context, without_partial
+from ..client.jobs.spec import JobSpec, Reuse, spec_for, with_context
 from ..client.jobs.support import EXECUTOR, LOCAL
 from ..common.errors import InvalidArgument
 from ..common.library_values import to_built_in
@@ -91,9 +92,10 @@ class Specs:
         A stage passes its function inside a `WithOptions`, which is unwrapped here, and whose options are applied.
         """
         if type(function) is WithOptions:
-            stage_spec = function.stage.apply_to(self._spec_of(function.function), self._broker)
-            return with_context(stage_spec), function.function
+            inner = flatten_partial(function.function)
+            return with_context(function.stage.apply_to(self._spec_of(inner), self._broker)), inner
 
+        function = flatten_partial(function)
         spec = self._spec_of(function)
         if spec is not self.plain and self._broker is not None:
             spec = self._broker.with_all_ranks(spec)
@@ -126,6 +128,7 @@ class Specs:
 
         if self._broker is None:
             self._check_worker_options(spec)
+            check_partial_of_batch(function)
             return spec
         # A private pool runs a task as an ordinary call in the executor's queue.
         call_spec = TaskAccess(spec).local_spec()._replace(queue=self.plain.queue, unpack=None)

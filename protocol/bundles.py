@@ -13,6 +13,7 @@ from .access import TABLE_SUFFIX
 from .headers import BUNDLE
 from .limits import OWNER_MAX, VALUE_MAX
 
+SCRIPT_MODULE: Final = "__penstock_script__"  # The name of a script in the bundle of one of its tasks.
 TABLE_OPTIONS: Final = {"max_value": VALUE_MAX}
 # The owner in the row keys of code that a client without a user stores. It is not a valid user name.
 NO_USER: Final = "@"

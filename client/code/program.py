@@ -16,7 +16,7 @@ from ...capture.code.surroundings import definitions_in, imports_of, library_ver
 from ...common.errors import InvalidArgument, LimitReached, PermissionDenied, TooLarge
 from ...common.system.file_system import identify_disk
 from ...common.units import size_text
-from ...protocol.bundles import Reference
+from ...protocol.bundles import SCRIPT_MODULE, Reference
 from ...protocol.headers import BUNDLE, BUNDLED, TARGET, VALUES
 from ...protocol.large_values import read_header_ids
 from ...sources import autoreload
@@ -231,7 +231,7 @@ class Program:
                 "move it into a module, or call a plain function with penstock.Executor(pickled=True)",
             )
         # A script that was started with `python -m` keeps its module name.
-        name = spec.name if spec is not None and spec.name != "__main__" else "__penstock_script__"
+        name = spec.name if spec is not None and spec.name != "__main__" else SCRIPT_MODULE
         self._script_sources[name] = main
         return name
 

@@ -14,7 +14,8 @@ from ..large.stubs import split_body
 from ..messages.in_order import PART_MAX, split_bodies
 from ..types.checks import check_iterable, is_frame
 from .inputs import Handle, Inputs, contains, with_references
-from .spec import CallHeaders, JobSpec, bind_partial
+from .partials import bind_partial
+from .spec import CallHeaders, JobSpec
 from .submit import PackedLabels, log
 
 MEMORY_BYTES: Final = 32 << 20  # Beyond this size, further jobs go to a temporary file.

@@ -4,7 +4,7 @@ import sys
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from functools import lru_cache, partial
+from functools import lru_cache
 from typing import Any, Final, NamedTuple, Protocol, cast
 
 from ...common.errors import InvalidArgument, shown
@@ -295,27 +295,6 @@ class JobSpec(NamedTuple):
                 return PackedJob(body, header, {"jobs": True} if is_checked else {})
         args = properties_of(self.options, 1)
         return PackedJob(body, with_parent_ids(self.header(), args), {**args, "jobs": True} if is_checked else args)
-
-
-def without_partial(function: Any) -> Any:
-    """Return the function of a `functools.partial`, or `function` itself if it is no partial."""
-    return function.func if type(function) is partial else function
-
-
-def bind_partial(function: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Arguments:
-    """Return the arguments that `without_partial(function)` gets when `function` is called with these arguments."""
-    if type(function) is not partial:
-        return args, kwargs
-    # The partial's own call applies its rules, such as those for `functools.Placeholder`.
-    collect = partial(_collect_arguments, *function.args, **function.keywords)
-    try:
-        return collect(*args, **kwargs)
-    except TypeError as error:
-        raise InvalidArgument(str(error), "give an argument for each placeholder of the partial") from None
-
-
-def _collect_arguments(*args: Any, **kwargs: Any) -> Arguments:
-    return args, kwargs
 
 
 def with_lists[Options: Mapping[str, Any]](options: Options) -> Options:

@@ -5,6 +5,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from ...common.errors import AlreadyExists
+from ...protocol.bundles import SCRIPT_MODULE
 from ...protocol.headers import BUNDLED, COMMAND, TARGET, TASK, pool_option, without_suffix
 from ...protocol.job_status import UNFINISHED
 from ...protocol.limits import ITEMS_MAX
@@ -64,7 +65,8 @@ def _fetch_tasks(queue: str, offsets: Sequence[int], only_unfinished: bool) -> S
 def _name_task(task: str | None, headers: Mapping[str, Any]) -> str | None:
     """Return the name of the user's task for a job with this header TASK, or None if it is unknown."""
     if without_suffix(task) == BUNDLED:
-        return str(headers.get(TARGET, "")).replace(":", ".") or None
+        # A task of a script is the same task when another program imports that script.
+        return str(headers.get(TARGET, "")).removeprefix(f"{SCRIPT_MODULE}:").replace(":", ".") or None
     return task
 
 

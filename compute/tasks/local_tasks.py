@@ -5,6 +5,7 @@ from functools import partial
 from typing import Any
 
 from ...client.jobs.inputs import Handle, contains
+from ...client.jobs.partials import bind_partial
 from ...common.errors import InvalidArgument
 from .callables import signature_of
 from .conversions import FROM_CALLER
@@ -29,9 +30,7 @@ def local_call(task: Any, target: Any) -> tuple[Any, Callable[..., Any]]:
         if not (rewrites_arguments or task.validate):
             return args, kwargs
 
-        all_args = (*bound.args, *args)
-        all_kwargs = {**bound.keywords, **kwargs}
-        checked_args, checked_kwargs = _check_arguments(task, all_args, all_kwargs)
+        checked_args, checked_kwargs = _check_arguments(task, *bind_partial(target, args, kwargs))
 
         # The function of a batch task takes a list of jobs, which `_check_arguments` returns by position. Without a
         # list, all keywords are the fields of one job, so none of them can set a parameter of the function itself.
@@ -52,8 +51,7 @@ def local_call(task: Any, target: Any) -> tuple[Any, Callable[..., Any]]:
 
 def validate_call(task: Any, function: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> None:
     """Validate a call of the function from `local_call` once its futures have results. Raises InvalidArgument."""
-    bound = function if type(function) is partial else partial(function)
-    _check_arguments(task, (*bound.args, *args), {**bound.keywords, **kwargs})
+    _check_arguments(task, *bind_partial(function, args, kwargs))
 
 
 def _check_arguments(task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> tuple[Sequence[Any], dict[str, Any]]:

@@ -206,6 +206,15 @@ def test_the_code_and_the_inputs_of_hooks_count_for_reuse(desk, place):
 
 
 @pytest.mark.long
+def test_a_plain_function_is_not_reused_after_an_edit_of_a_hook_that_it_has_seen(desk):
+    desk.write("model", "10")
+    desk.write("offset", "0")
+    program = STUDY_RUN + "        print(executor.submit(lambda: MODEL).result(60))\n"
+    assert desk.python(STUDY + program).stdout.split() == ["10", "20", "10"]
+    assert desk.python(STUDY.replace("+ BONUS", "* 3") + program).stdout.split() == ["30", "60", "30"]
+
+
+@pytest.mark.long
 def test_a_study_gets_new_workers_when_an_input_of_a_started_hook_changes(desk):
     desk.write("model", "10")
     desk.write("offset", "0")

@@ -1,11 +1,12 @@
 """An entry point that cannot apply an option refuses it before anything runs."""
 
-from functools import Placeholder, partial
+from functools import Placeholder, partial, update_wrapper
 
 import pytest
 
 import penstock
 from penstock import Executor, InvalidArgument
+from penstock.compute.tasks.local_tasks import local_call
 
 QUEUE = "orders"
 
@@ -63,8 +64,25 @@ def test_an_executor_that_prepares_its_workers_refuses_the_task_of_a_shared_pool
 def test_a_partial_of_a_task_runs_as_that_task(broker, client, column):
     by_keyword = client.map(partial(charge, amount=5), column([1]))
     by_placeholder = client.map(partial(charge, Placeholder, 7), column([2]))
+    named = update_wrapper(partial(charge, amount=9), charge.function)
+    nested = client.map(partial(named), column([3]))
     broker.run_tasks(QUEUE, [charge])
-    assert [*by_keyword, *by_placeholder] == ["charged 5 for 1", "charged 7 for 2"]
+    assert [*by_keyword, *by_placeholder, *nested] == ["charged 5 for 1", "charged 7 for 2", "charged 9 for 3"]
+
+
+def test_a_partial_cannot_set_a_parameter_of_a_batch_task(client):
+    @penstock.task(queue=QUEUE, batch=True)
+    def scale(jobs, factor=1):
+        return [job["x"] * factor for job in jobs]
+
+    with Executor(client) as executor, pytest.raises(InvalidArgument, match="the partial sets factor"):
+        executor.submit(partial(scale, factor=10), x=2)
+
+
+def test_the_placeholders_of_a_partial_are_filled_before_a_local_call_is_converted():
+    typed = penstock.task(queue=QUEUE, name="subtract", typed=True)(lambda x, y: x - y)
+    _, prepare = local_call(typed, partial(typed, Placeholder, 1))
+    assert prepare((5,), {}) == ((5, 1), {})
 
 
 @pytest.mark.slow
