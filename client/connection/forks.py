@@ -5,6 +5,7 @@ import os
 import sys
 import threading
 from collections.abc import Callable
+from contextlib import ExitStack
 from os import getpid  # A simulation replaces `os.getpid`, but has no forks.
 
 _handlers: list[Callable[[], object]] = []
@@ -24,8 +25,9 @@ def notice_fork() -> None:
     if pid != _pid:
         with _locks.setdefault(pid, threading.Lock()):
             if pid != _pid:  # Another thread may have run the handlers while this thread waited for the lock.
-                for handler in _handlers:
-                    handler()
+                with ExitStack() as stack:  # If one function raises an error, the others must still run.
+                    for handler in reversed(_handlers):
+                        stack.callback(handler)
                 _pid = pid
         _locks.pop(pid, None)
 
