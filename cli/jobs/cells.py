@@ -40,6 +40,7 @@ BOOLEAN_WORDS: Final = {"true": True, "false": False, "wahr": True, "falsch": Fa
 ANSWERS: Final = {"yes": True, "no": False, "1": True, "0": False, "ja": True, "nein": False}
 # A postcode or a phone number. As a number, it would lose its leading zeros or its plus sign.
 CODE: Final = re.compile(r"0\d+|\+\d{7,}")
+VERSION: Final = re.compile(r"\d+\.[1-9]0")  # 3.10 may be a price, or a version that differs from 3.1.
 # Excel and pandas save a long integer like this, without its last digits.
 ROUNDED: Final = re.compile(r"-?\d\.(\d{3,5}E\+[1-9]\d|\d{12,}[eE]\+(1[6-9]|[2-9]\d))")
 EXAMPLES: Final = {
@@ -126,7 +127,7 @@ class Cells:
                 self._kinds[column] = "int" if all(number.lstrip("+-").isdecimal() for number in numbers) else REAL
             elif declared[column] in (LABEL, WORD) and not all(form.is_exact for form in samples[column]):
                 self._verbatim_columns.add(column)
-        self.note = self._describe_readings(samples, [c for c in numeric_columns if declared[c] != LABEL])
+        self.note = self._describe_readings(samples, declared, numeric_columns)
 
         date_columns = [column for column, kind in self._kinds.items() if kind in ("date", "datetime")]
         self._date_formats = {column: date_format or choose_date_format(table, column) for column in date_columns}
@@ -185,15 +186,23 @@ class Cells:
             )
         return "str"
 
-    def _describe_readings(self, samples: Mapping[int, Mapping[Form, Cell]], columns: list[int]) -> str:
+    def _describe_readings(
+        self, samples: Mapping[int, Mapping[Form, Cell]], declared: Mapping[int, str | None], columns: list[int]
+    ) -> str:
         """Return a note that shows, for each column, how its first number in another notation is read, or else ""."""
         readings = dict[int, str]()
-        for column in columns:
+        for column in (column for column in columns if declared[column] != LABEL):
             for _, _, text in samples[column].values():
                 number = normalize_number(text, self._mark)
+                if declared[column] is None and VERSION.fullmatch(text):
+                    number = text.rstrip("0")
                 is_kept = column in self._verbatim_columns and text.endswith("%")
                 if number not in (None, text.strip()) and not is_kept:
                     readings.setdefault(column, f"{shown(text)} as {number} in {self._table.names[column]!r}")
+        for column, cells in samples.items():
+            flag = next((cell for form, cell in cells.items() if form.category == "flag"), None)
+            if flag and declared[column] is None and self._kinds[column] == "str":
+                readings[column] = f"{shown(flag.text)} as text in {self._table.names[column]!r}, which has other words"
         if not readings:
             return ""
         option = format_type_option(self._table, min(readings))

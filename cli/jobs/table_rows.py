@@ -56,7 +56,7 @@ def select_columns(table: TableFile, has_header: bool, warn: Note) -> tuple[list
 def skip_rows(table: TableFile, first_column: int, literal: Collection[int], skip_totals: bool, warn: Note) -> None:
     """Make the table skip the rows that are no jobs. Raises InvalidArgument if a row may or may not be a job.
 
-    A cell in one of the `literal` columns never makes its row doubtful.
+    A cell in one of the `literal` columns never makes its row doubtful, but `skip_totals` applies to all columns.
     """
     for number, column in table.merged.items():
         if column not in literal:
@@ -68,7 +68,9 @@ def skip_rows(table: TableFile, first_column: int, literal: Collection[int], ski
     if first_column not in literal:
         _skip_comments(table, first_column)
         _check_has_rows(table)
-        totals = {line: column for line, column in find_totals(table, first_column).items() if column not in literal}
+    if skip_totals or first_column not in literal:
+        found = find_totals(table, first_column)
+        totals = {line: column for line, column in found.items() if skip_totals or column not in literal}
         if totals and not skip_totals:
             type_option = format_type_option(table, max(first_column, *totals.values()))
             raise InvalidArgument(
@@ -120,7 +122,7 @@ def _skip_comments(table: TableFile, column: int) -> None:
     has_numbers = all(is_number(cells[0].lstrip("#")) for cells in sample)
     word_count = max((len(cells[0].split()) for cells in sample if any(cells[1:])), default=0)
     for number, (text, *other_cells) in table.remarks:
-        if text and all(other_cells):  # A complete row is a job.
+        if text and all(other_cells) and (other_cells or not text.startswith("# ")):  # A complete row is a job.
             continue
         is_comment = text.startswith("#" if has_numbers else "# ")
         is_footnote = not any(other_cells) and (FOOTNOTE.match(text) or len(text.split()) > word_count + 1)

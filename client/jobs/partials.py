@@ -23,9 +23,9 @@ def check_partial_of_batch(function: Any) -> None:
     """Raise InvalidArgument if `function`, a task or its partial, sets a parameter that no job in a queue can set."""
     task = without_partial(function)
     if task is not function and function.keywords and task.batch:
-        from inspect import signature  # Imported late to keep startup fast.
+        from ...common.signatures import read_signature  # Imported late to keep startup fast.
 
-        if names := function.keywords.keys() & signature(task.function).parameters.keys():
+        if names := function.keywords.keys() & read_signature(task.function).parameters.keys():
             raise InvalidArgument(
                 f"the partial sets {min(names)}, a parameter of the batch task {task.name}",
                 "make it a field of each job, or use a partial of task.function, which runs as a plain function",

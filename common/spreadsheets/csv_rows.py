@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 from ..errors import InvalidArgument
-from .numerals import is_number
+from .numerals import MISSING_MARKERS, is_number
 
 NO_DELIMITER: Final = "\x1f"  # The delimiter of a single column. This control character does not occur in the data.
 SAMPLE_CHARS: Final = 20_000  # The number of characters from which the delimiter is guessed.
@@ -97,15 +97,25 @@ class CsvRows:
         return cells
 
     def _could_be_rows(self, row: list[str]) -> bool:
-        """Return whether each line of a row has the row's width, and numbers where the row has them."""
+        """Return whether each line of a row has the row's width, and no text where the row has numbers."""
+        # In an address, a space follows each comma, unlike in the file's first line.
+        text = "".join(cell for cell in row if "\n" in cell or "\r" in cell)
+        spaced = self.delimiter + " "
+        if 0 < text.count(self.delimiter) == text.count(spaced) and spaced not in self.first_lines[0]:
+            return False
+
         numeric_columns = [index for index, cell in enumerate(row) if is_number(cell.strip())]
         # A delimiter in a cell of a single line is properly quoted, and so does not count.
         parts = [cell if "\n" in cell or "\r" in cell else cell.replace(self.delimiter, "") for cell in row]
         lines = [line.split(self.delimiter) for line in self.delimiter.join(parts).splitlines() if line]
-        return len(lines) > 1 and all(
-            len(cells) == len(row) and all(is_number(cells[index].strip()) for index in numeric_columns)
-            for cells in lines
+        if len(lines) < 2 or any(len(cells) != len(row) for cells in lines):
+            return False
+        # Only the lines in the middle may have gaps, because the first line of an address may end with a comma.
+        outer, inner = (
+            [cells[index].strip() for cells in part for index in numeric_columns]
+            for part in ([lines[0], lines[-1]], lines[1:-1])
         )
+        return all(is_number(cell) for cell in outer + [it for it in inner if it and it.lower() not in MISSING_MARKERS])
 
 
 def _guess_delimiter(lines: list[str]) -> str:
@@ -122,8 +132,9 @@ def _guess_delimiter(lines: list[str]) -> str:
         count = max(Counter(width for width in widths if width > 1).values(), default=0)
         is_common = 2 * count >= len(widths)  # A few cells of a single column may contain a delimiter.
         if delimiter == "|" and count and widths[0] == 1:
-            # Below a title, a header has no spaces around its bars, unlike a column of commands with pipes.
-            is_common = is_common and " | " not in "".join(sample[:3])
+            # A title is no bare name, and a header has no spaces around its bars, unlike commands with pipes.
+            is_name = sample[0].strip().isidentifier() and sample[0].islower()
+            is_common = is_common and not is_name and " | " not in "".join(sample[:3])
         if count > best_count and (is_common or widths[0] > 1):
             best_delimiter = delimiter
             best_count = count

@@ -73,7 +73,7 @@ def _is_title(line: Line, below: Line, width: int, is_first: bool) -> bool:
 
 def _may_be_title(line: Line, below: Line, later_lines: list[Line], raw: list[str]) -> bool:
     """Return whether the table shows that a line of its full width may be a title, with the header below it."""
-    if below.cells[0].startswith("#"):
+    if below.cells[0].startswith("#") or all(cell.isidentifier() and cell.islower() for cell in line.cells):
         return False
     raw_line, raw_below = ("".join(raw[row.number - 1 : row.number]) for row in (line, below))
     is_prose = ", " in raw_line and "," in raw_below and ", " not in raw_below and '"' not in raw_line

@@ -49,7 +49,7 @@ class TableFile:
 
     `skipped` maps the number of each line that is left out to what the line holds, and callers may add to it. `merged`
     maps each line in which stray quotation marks may have merged rows to the column of that cell. `remarks` has the
-    rows that may be remarks: each incomplete row that starts with #, and the last row.
+    rows that may be remarks: each row with a gap or one cell that starts with #, and the last row.
     """
 
     def __init__(self, data: bytes, name: str, layout: Layout) -> None:
@@ -168,7 +168,7 @@ class TableFile:
                 break
             else:
                 last_row = line
-                if "" in cells and "".join(cells).startswith("#"):
+                if (width == 1 or "" in cells) and "".join(cells).startswith("#"):
                     self.remarks.append(line)
                 if len(cells) < len(odd_line.cells):
                     odd_line = line

@@ -228,3 +228,43 @@ def test_row_names_become_labels_of_their_own_jobs(tmp_path):
     files = [f"--from={tmp_path / name}.csv" for name in ("before", "r", "after")]
     printed = CliRunner().invoke(submit, ["q", *files, "--dry-run"], obj=Options(), catch_exceptions=False).stdout
     assert [json.loads(line)["labels"] for line in printed.splitlines()] == [{}, {"row": "Lung"}, {}]
+
+
+@pytest.mark.parametrize(
+    ("text", "count"),
+    [
+        ("name,amount\na,3.33\nb,3.33\nc,3.33\nSum,10.00", 3),
+        ("name,amount\na,$10\nb,$20\nSubtotal,$30\nc,$7", 3),
+        ("name,hours\na,1:00\nb,2:30\nTotal,3:30", 2),
+        ("a,b,c,name,n\nx,y,z,a,10\nx,y,z,b,20\n,,,Total,31", 2),
+        ("name,n\na,10\nb,21\nc,50\nMin,10\nMax,50\nMean,27", 3),
+        ("name,n\na,1\nb,2\nSubtotal,3", 2),
+    ],
+)
+def test_totals_are_found_whatever_their_rounding_unit_or_place(read, text, count):
+    with pytest.raises(InvalidArgument, match="may be a total"):
+        read(text)
+    assert len(read(text, skip_totals=True)) == count
+    assert len(read(text, skip_totals=True, types=["name=str"])) == count
+
+
+def test_stray_quotation_marks_are_found_around_a_row_with_a_gap(read):
+    with pytest.raises(InvalidArgument, match="stray"):
+        read('name,amount,note\na,1,"\nb,,y\nc,3,"')
+
+
+@pytest.mark.parametrize(
+    ("text", "first_row", "count"),
+    [
+        ("id,test\n1,Albumin\n2,Urea\n3,Total protein", {"id": 1, "test": "Albumin"}, 3),
+        ("pooling,seed\nmean,1\nmean,2\nmean,3\nmax,1\nmax,2\nmax,3", {"pooling": "mean", "seed": 1}, 6),
+        ("name, city\nAnn,Rome\nBob,Oslo", {"name": "Ann", "city": "Rome"}, 2),
+        ("name,city\n\nAnn,Rome\nBob,Oslo", {"name": "Ann", "city": "Rome"}, 2),
+        ('name,address\nAnn,"1 Main St\nRome, Italy"', {"name": "Ann", "address": "1 Main St\nRome, Italy"}, 1),
+        ("pattern\na|b\nc|d\ne|f", {"pattern": "a|b"}, 3),
+        ("name\n# skip these\nAnn\n#7", {"name": "Ann"}, 2),
+    ],
+)
+def test_an_ordinary_table_is_not_doubted(read, text, first_row, count):
+    rows = read(text)
+    assert (rows[0], len(rows)) == (first_row, count)
