@@ -1,8 +1,6 @@
 """The console in a real browser: its script, its colours, its width and its keys."""
 
-import shutil
 from collections.abc import Iterator
-from dataclasses import dataclass, field
 from datetime import datetime
 from typing import TYPE_CHECKING
 from zoneinfo import ZoneInfo
@@ -11,20 +9,14 @@ import pytest
 
 import penstock
 from penstock.testing import Broker
-from penstock.web.settings import Settings
 
-from .conftest import KEY, serving
+from .browser.conftest import PHONE, SCREEN, Site, Tab, chromium, opening_tab, serving_console  # noqa: F401
+from .conftest import KEY
 
 if TYPE_CHECKING:
-    from playwright.sync_api import Browser, Page
+    from playwright.sync_api import Browser
 
 pytestmark = pytest.mark.slow
-sync_api = pytest.importorskip("playwright.sync_api", reason="`make check` installs playwright")
-
-CHROMIUM = next(filter(None, map(shutil.which, ("chromium", "chromium-browser", "google-chrome"))), None)
-ROOT = "/lab"  # all tests run behind a proxy that has put the console there
-REFRESH_S = 0.25
-PHONE, SCREEN = 420, 1400
 
 PAGES = (
     "/", "/queues", "/queues/render", "/jobs", "/jobs?queue=render", "/jobs/render/0", "/jobs/render/0-59",
@@ -74,45 +66,9 @@ def shop(client: penstock.Client) -> penstock.Client:
 
 
 @pytest.fixture(scope="module")
-def console(broker: Broker) -> Iterator[str]:
-    """The address of the console. Its pages are refreshed much more often than usual."""
-    with pytest.MonkeyPatch.context() as patch:
-        for name, value in (("INTERVAL_S", REFRESH_S), ("FRESH_S", 0), ("FIRST_SAMPLE_WAIT_S", 0)):
-            patch.setattr(f"penstock.web.console.sampler.{name}", value)
-        with serving(Settings(tuple(broker.endpoints), key=KEY, root_path=ROOT)) as address:
-            yield address
-
-
-@pytest.fixture(scope="module")
-def browser() -> Iterator[Browser]:
-    if CHROMIUM is None:
-        pytest.skip("there is no chromium on PATH: apt-get install chromium")
-    with sync_api.sync_playwright() as playwright:
-        yield playwright.chromium.launch(executable_path=CHROMIUM, args=["--no-sandbox"])
-
-
-@dataclass
-class Tab:
-    """A tab of somebody who has followed the link. `faults`: what the browser has complained about."""
-
-    page: Page
-    url: str
-    faults: list[str] = field(default_factory=list)
-
-    def open(self, path: str) -> Page:
-        self.page.goto(self.url + path)
-        return self.page
-
-
-@pytest.fixture(scope="module")
-def tab(browser: Browser, console: str, shop: penstock.Client) -> Iterator[Tab]:
-    page = browser.new_page(viewport={"width": SCREEN, "height": 900}, locale="en-GB")
-    tab = Tab(page, console)
-    page.on("console", lambda message: tab.faults.append(message.text) if message.type == "error" else None)
-    page.on("pageerror", lambda error: tab.faults.append(str(error)))
-    page.goto(f"{console}/?key={KEY}")
-    yield tab
-    page.close()
+def tab(chromium: Browser, broker: Broker, shop: penstock.Client) -> Iterator[Tab]:  # noqa: F811
+    with serving_console(tuple(broker.endpoints)) as url, opening_tab(chromium, Site(url, shop)) as tab:
+        yield tab
 
 
 @pytest.mark.long
@@ -342,8 +298,8 @@ def test_a_page_says_since_when_it_has_no_data(tab: Tab) -> None:
 
 
 @pytest.mark.long
-def test_times_are_typed_as_they_are_shown(browser: Browser, tab: Tab, shop: penstock.Client) -> None:
-    page = browser.new_page(timezone_id="Asia/Calcutta", locale="en-GB")
+def test_times_are_typed_as_they_are_shown(chromium: Browser, tab: Tab, shop: penstock.Client) -> None:  # noqa: F811
+    page = chromium.new_page(timezone_id="Asia/Calcutta", locale="en-GB")
     page.goto(f"{tab.url}/?key={KEY}")
     page.goto(f"{tab.url}/topics/prices")
     time = page.locator("td time").first

@@ -11,7 +11,7 @@ import pandas
 import pytest
 from kit.desk import PENSTOCK, stop, wait_for_log
 
-from .test_browser import browser  # noqa: F401
+from .browser.conftest import chromium  # noqa: F401
 
 pytestmark = pytest.mark.slow
 
@@ -85,12 +85,12 @@ def test_the_command_line_says_what_has_happened(night):
 
 
 @pytest.mark.long
-def test_the_console_says_what_has_happened(night, browser, tmp_path):  # noqa: F811
+def test_the_console_says_what_has_happened(night, chromium, tmp_path):  # noqa: F811
     with (log := tmp_path / "log").open("w") as file:
         console = subprocess.Popen([*night, "web", "--listen=127.0.0.1:0"], stdout=file, stderr=file)
     try:
         wait_for_log(log, "http://")
-        link, page = re.search(r"(http://[^/\s]+)\S*", log.read_text()), browser.new_page()
+        link, page = re.search(r"(http://[^/\s]+)\S*", log.read_text()), chromium.new_page()
         page.goto(link[0])
         assert page.locator(".figures div:has(dt:text-is('Done')) dd").inner_text() == "5"
         assert "1 queue," in page.inner_text("main")
