@@ -24,6 +24,7 @@ from ..common.errors import PenstockError, PermissionDenied, TooLarge, Unauthent
 from .callers import LOG_IN_HINT, USE_LINK_HINT, Callers, Credential
 from .callers import Caller as _Caller
 from .errors import Malformed, Misdirected, Problem, TooSlow
+from .paths import unescape_path
 from .proxies import Proxies, host_of
 from .settings import Settings
 from .unzipping import wrap_decompression
@@ -110,6 +111,7 @@ class Access:
                     )
                     stack.callback(body.release)
                     scope.setdefault("state", {})["caller"] = body.caller
+                    scope["path"] = root + unescape_path(path)
             except PenstockError as error:
                 app = await self._on_refusal(request, error)
             await app(scope, body.receive, send_with_headers)

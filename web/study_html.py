@@ -20,6 +20,7 @@ from ..common.errors import visible
 from ..common.suggestions import adapt_suggested_commands
 from ..common.units import age_text, size_text
 from ..protocol.job_status import JobStatus
+from .paths import escape_path
 
 STATIC: Final = Path(__file__).parent / "static"
 NONE: Final = "\N{EN DASH}"
@@ -120,7 +121,11 @@ def _escape_text(text: str) -> str:
 
 
 def _render_job(id: str, root: str | None) -> str:
-    return _escape_text(id) if root is None else f'<a href="{escape(root)}/jobs/{escape(id)}">{_escape_text(id)}</a>'
+    return (
+        _escape_text(id)
+        if root is None
+        else f'<a href="{escape(root)}/jobs/{escape(escape_path(id))}">{_escape_text(id)}</a>'
+    )
 
 
 def _render_call(row: dict[str, Any]) -> str:

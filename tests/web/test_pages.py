@@ -80,7 +80,7 @@ def test_queues_are_filtered_by_name_and_state(web: TestClient, shop: penstock.C
     assert "idle.one" in page(web, "/queues?match=idle")
     assert 'href="/queues/orders"' not in page(web, "/queues?match=idle")
     assert 'href="/queues/idle.one"' not in page(web, "/queues?state=dead")
-    assert "None of" in page(web, "/queues?match=nothing")
+    assert "No queue matches" in page(web, "/queues?match=nothing")
 
 
 def test_queues_are_grouped_by_how_their_names_begin(web: TestClient, client: penstock.Client) -> None:

@@ -11,6 +11,7 @@ from ...client.connection.operations import ask
 from ...client.messages.events import DROPPED, Event, subject_of
 from ...common.units import duration_text, moment_text
 from ...protocol.access import DEAD_SUFFIX
+from .templates import counted
 
 LINES_MAX: Final = 200
 MOMENT_MIN_MS: Final = 10**12  # A smaller number of milliseconds in an event is a duration.
@@ -102,7 +103,7 @@ def _find_subject(event: Event, kind: str) -> tuple[str, str]:
 def _format_details(event: Event, kind: str) -> str:
     """Return the text of an event's line: its reason, followed by its remaining details that are not empty."""
     if kind == "pool":
-        return f"on {event.more.get('host')}, with {event.more.get('ranks')} ranks"
+        return f"on {event.more.get('host')}, with {counted(event.more.get('ranks', 0), 'rank')}"
 
     # The schedule is the line's subject, and a job's own page shows its failures.
     details = {key: value for key, value in event.more.items() if key not in ("schedule", "failures")}

@@ -9,6 +9,7 @@ from ...common.errors import PenstockError
 from ..access import Caller, cookie_name, set_cookie
 from ..callers import Callers, Credential
 from ..errors import Problem
+from ..paths import escape_path
 from ..proxies import host_of
 from .templates import templates
 
@@ -70,7 +71,7 @@ def render_refusal(request: Request, problem: Problem) -> Response:
         # After a link from another site, the browser withholds the SameSite cookie. It sends the cookie when this page
         # reloads itself.
         return HTMLResponse('<!doctype html><meta http-equiv="refresh" content="0"><title>Penstock</title>')
-    path = request.url.path
+    path = escape_path(request.url.path)
     query = request.url.query
     return _render_form(request, f"{path}?{query}" if query and request.method == "GET" else path, problem)
 

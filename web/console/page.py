@@ -21,8 +21,9 @@ from starlette.datastructures import FormData
 from ...client.jobs.saved_steps import spell_choices
 from ...common.errors import Closed, InvalidArgument, PenstockError, Unauthenticated
 from ..callers import Caller
+from ..paths import escape_path
 from .sampler import Sampler, next_interval
-from .templates import cut, templates
+from .templates import counted, cut, templates
 from .view import View
 from .works import RETRY_BUTTONS, Work
 
@@ -155,7 +156,7 @@ def action(path: str) -> Callable[[Action], Action]:
                 message = {"error": str(error)}
 
             view.sampler.forget()  # The action may have made the cached answers of the broker stale.
-            response = RedirectResponse(f"{view.root}{next_path}", 303)
+            response = RedirectResponse(f"{view.root}{escape_path(next_path)}", 303)
             texts = {name: cut(text, RESULT_TEXT_MAX) for name, text in message.items()}
             cookie = quote(json.dumps(texts))
             response.set_cookie(RESULT_COOKIE, cookie, path=view.root or "/", httponly=True, samesite="strict")
@@ -176,7 +177,7 @@ async def run_bulk_action(view: View, work: Work) -> Done:
         view.sampler.works.append(work)
         return Done(f"{work.title}: this continues in the background.")
     if work.error:
-        raise PenstockError(f"{work.title}: {work.error}", f"{work.done:,} were done before the error")
+        raise PenstockError(f"{work.title}: {work.error}", f"{counted(work.done, 'was', 'were')} done before the error")
     return Done(f"{work.title}: {work.done:,} done.")
 
 

@@ -14,6 +14,7 @@ from markupsafe import Markup, escape
 from ...common.errors import visible
 from ...common.units import age_text, count_text, datetime_of, duration_text, rate_text, size_text
 from ...protocol.version import VERSION
+from ..paths import escape_path
 
 # Matches job ids in text: QUEUE/OFFSET, or QUEUE/FIRST-LAST with further ranges. A fraction such as 3/4 does not match.
 JOB_IDS: Final = re.compile(r"(?<![\w/.-])(?!\d+/)([\w.][\w.-]*)/\d+(?:-\d+)?(?:,\d+(?:-\d+)?)*(?![\w/]|[.,-]\w)")
@@ -33,6 +34,12 @@ def cut(text: str, size: int) -> str:
     return visible(text) if len(text) <= size else f"{visible(text[:size])} … ({len(text):,} characters)"
 
 
+def counted(number: int, singular: str, plural: str = "") -> str:
+    """Return a number with its noun, such as "1 rank" or "1,200 ranks". Pass `plural` if adding an "s" is wrong."""
+    noun = singular if number == 1 else plural or f"{singular}s"
+    return f"{number:,} {noun}"
+
+
 def link_job_ids(text: str, root: str, queues: Collection[str] | None = None) -> Markup:
     """Return `text` as HTML with job ids turned into links. If `queues` is given, link only the ids in those queues."""
     parts = []
@@ -40,7 +47,7 @@ def link_job_ids(text: str, root: str, queues: Collection[str] | None = None) ->
     text = visible(text)  # Escape control characters.
     for match in JOB_IDS.finditer(text):
         if queues is None or match[1] in queues:  # Group 1 is the queue's name.
-            link = Markup('<a href="{}/jobs/{}">{}</a>').format(root, match[0], match[0])
+            link = Markup('<a href="{}/jobs/{}">{}</a>').format(root, escape_path(match[0]), match[0])
             parts += [escape(text[position : match.start()]), link]
             position = match.end()
     return Markup("").join([*parts, escape(text[position:])])
@@ -78,7 +85,7 @@ def _build_environment() -> Environment:
     )
     environment.filters |= {
         "count": count_text,
-        "counted": lambda number, noun: f"{count_text(number)} {noun}{'s' * (number != 1)}",
+        "counted": counted,
         "rate": rate_text,
         "size": size_text,
         "age": age_text,
@@ -86,7 +93,7 @@ def _build_environment() -> Environment:
         "cut": cut,
         "linked": link_job_ids,
         "when": time_tag,
-        "path": lambda name: quote(str(name), safe=""),
+        "path": escape_path,
     }
     environment.globals |= {"version": VERSION, "query": query_text}
     return environment

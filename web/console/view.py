@@ -9,6 +9,7 @@ from ...client.types.users import Identity
 from ...common.errors import NotFound
 from ...protocol.access import EVERYTHING
 from ...protocol.operations import OPERATIONS
+from ..paths import escape_path
 from ..settings import Settings
 from .sampler import Sampler
 from .templates import query_text
@@ -22,7 +23,7 @@ class View:
         self.client = sampler.client
         self.identity = identity
         self.root: str = request.scope.get("root_path", "")
-        self.path = request.url.path.removeprefix(self.root)
+        self.path = escape_path(request.url.path.removeprefix(self.root))
         self.settings: Settings = request.app.state.settings
         self.args = dict(request.query_params)
         self.state: dict[str, Any] = {}
@@ -72,7 +73,7 @@ class View:
         """Describe the queue, topic or table `name`. Raise NotFound if it does not exist or its type is not `kind`."""
         info = await self.sampler.fetch_cached(("describe", name), lambda: self.client.describe(name))
         if info.kind != kind:
-            raise NotFound(f"{name} is a {info.kind}, not a {kind}", f"it is at /{info.kind}s/{name}")
+            raise NotFound(f"{name} is a {info.kind}, not a {kind}", f"it is at /{info.kind}s/{escape_path(name)}")
         return info
 
     @property

@@ -239,7 +239,7 @@
   function open(event) {
     point(event);
     if (chosen < 0) return;
-    if (data.root !== null) location.href = `${data.root}/jobs/${idOf(chosen)}`;
+    if (data.root !== null) location.href = `${data.root}/jobs/${idOf(chosen).replace(/^\.\.?\//, "~$&")}`; // See web/paths.py.
     else box.querySelector("p").textContent = `For the details, run: ${data.show} ${data.queue}/${data.bars[chosen + 5]}`;
   }
 

@@ -10,6 +10,7 @@ from ....client.types.histogram import Histogram
 from ....common.errors import PenstockError, PermissionDenied
 from ....protocol.access import EVERYTHING, SEE
 from ..page import Done, action, confirm, page
+from ..templates import counted
 from ..view import View
 from .overview import cluster_of
 
@@ -66,6 +67,5 @@ async def remove(view: View, form: FormData, node: int) -> Done:
 @action("/cluster/snapshot")
 async def snapshot(view: View, form: FormData) -> Done:
     checkpoint = await view.client.snapshot_node()
-    return Done(
-        f"Node {checkpoint.node} has written a checkpoint, and {checkpoint.entries:,} log entries were deleted."
-    )
+    entries = counted(checkpoint.entries, "log entry was", "log entries were")
+    return Done(f"Node {checkpoint.node} has written a checkpoint, and {entries} deleted.")

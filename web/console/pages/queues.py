@@ -21,6 +21,7 @@ from ..options import fields_of, parse_changes
 from ..page import Done, action, confirm, page, run_bulk_action
 from ..selection import STATES, group_by_prefix, parse_order, part_of, sort_rows, total_of
 from ..studies import studies_in
+from ..templates import counted
 from ..view import View
 from ..works import Work
 
@@ -232,13 +233,13 @@ async def retry(view: View, form: FormData, name: str) -> Done:
 async def move(view: View, form: FormData, name: str) -> Done:
     target = str(form.get("target", "")).strip()
     moved = await view.client.move(name, target)
-    return Done(f"{moved:,} messages of {name} are in {target} now.", f"/queues/{target}")
+    return Done(f"{counted(moved, 'message')} moved from {name} to {target}.", f"/queues/{target}")
 
 
 @action("/queues/{name}/purge")
 async def purge(view: View, form: FormData, name: str) -> Done:
     confirm(form, name)
-    return Done(f"{await view.client.purge(name):,} messages of {name} were deleted.")
+    return Done(f"{counted(await view.client.purge(name), 'message was', 'messages were')} deleted from {name}.")
 
 
 @action("/queues/{name}/delete")

@@ -19,6 +19,7 @@ from ..charts import chart_of, day_chart
 from ..options import fields_of
 from ..page import Done, action, confirm, page
 from ..selection import parse_order, part_of, sort_rows
+from ..templates import counted
 from ..times import parse_time_field
 from ..view import View
 
@@ -134,7 +135,7 @@ async def seek(view: View, form: FormData, name: str, group: str) -> Done:
 
 @action("/topics/{name}/groups/{group}/retry")
 async def retry(view: View, form: FormData, name: str, group: str) -> Done:
-    return Done(f"{await view.client.retry_group(name, group):,} dead letters will be redelivered to {group}.")
+    return Done(f"{counted(await view.client.retry_group(name, group), 'dead letter')} will be redelivered to {group}.")
 
 
 @action("/topics/{name}/groups/{group}/delete")
