@@ -1,5 +1,6 @@
 """The console's login, logout and error pages. A cookie holds the token that API clients send as a bearer token."""
 
+from dataclasses import replace
 from typing import Annotated
 
 from fastapi import APIRouter, Form, Request
@@ -11,6 +12,7 @@ from ..callers import Callers, Credential
 from ..errors import Problem
 from ..paths import escape_path
 from ..proxies import host_of
+from .page import get_referer_path, store_result
 from .templates import templates
 
 router = APIRouter(default_response_class=HTMLResponse)
@@ -65,6 +67,8 @@ async def log_out(request: Request, client: Caller) -> Response:
 
 def render_refusal(request: Request, problem: Problem) -> Response:
     """Return the error page for `problem`, or the login form if the user is not logged in."""
+    if request.method == "POST" and (problem.status == 401 or problem.retryable):
+        return _turn_back(request, problem)
     if problem.status != 401:
         return templates.TemplateResponse(request, "error.html", {"problem": problem}, problem.status)
     if request.headers.get("sec-fetch-site") == "cross-site" and request.method == "GET":
@@ -74,6 +78,25 @@ def render_refusal(request: Request, problem: Problem) -> Response:
     path = escape_path(request.url.path)
     query = request.url.query
     return _render_form(request, f"{path}?{query}" if query and request.method == "GET" else path, problem)
+
+
+def _turn_back(request: Request, problem: Problem) -> Response:
+    """Lead from a form that never reached its action back to the form's page, through the login if necessary.
+
+    The form is never sent again automatically. The page says what has happened, and its script restores the input.
+    """
+    root: str = request.scope.get("root_path", "")
+    then = root + get_referer_path(request)
+    if problem.status == 401:
+        cause = "your login had ended"
+        response = _render_form(request, then, replace(problem, detail="nothing was done: log in to go back"))
+    else:
+        cause = problem.title
+        response = RedirectResponse(then, 303)
+
+    if request.url.path != f"{root}/logout" or problem.status != 401:  # An ended login needs no logout.
+        store_result(response, root, {"error": f"Nothing was done: {cause}. Check the form, and send it again."})
+    return response
 
 
 def _render_form(request: Request, then: str, problem: Problem | None, user: str = "") -> Response:

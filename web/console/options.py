@@ -55,18 +55,20 @@ def fields_of(options: Mapping[str, Any], overrides: Collection[str] | None = No
 
 
 def parse_changes(form: FormData, options: Mapping[str, Any]) -> dict[str, Any]:
-    """Compare the form with the current `options`, and return the changes as arguments for `configure`.
+    """Return the user's changes as arguments for `configure`.
 
+    Each field is compared with the value that the form showed, so that the form undoes nobody else's changes.
     Raise InvalidArgument if no option changed or one is invalid.
     """
     changes: dict[str, Any] = {}
     for field in fields_of(options):
-        text = str(form.get(field.name, field.value)).strip()
+        shown = form.get(f"shown-{field.name}", field.value)
+        text = str(form.get(field.name, shown)).strip()
         option = OPTIONS[field.name]
         # The checkbox "unset" resets an option. The checkbox "set" sets an option even if its value is unchanged.
         if field.name in form.getlist("unset"):
             changes.setdefault("unset", []).append(option.user_name)
-        if text != field.value or field.name in form.getlist("set"):
+        if text != shown or field.name in form.getlist("set"):
             changes[option.user_name] = _parse_value(_unwrap_nullable(option.kind), text, field.label) if text else None
     if not changes:
         raise InvalidArgument("no option was changed", "change a value first")

@@ -19,7 +19,7 @@ from fastapi.responses import HTMLResponse, RedirectResponse, Response, Streamin
 from starlette.datastructures import FormData
 
 from ...client.jobs.saved_steps import spell_choices
-from ...common.errors import Closed, InvalidArgument, PenstockError, Unauthenticated
+from ...common.errors import Closed, InvalidArgument, PenstockError, Timeout, Unauthenticated
 from ..callers import Caller
 from ..paths import escape_path
 from .sampler import Sampler, next_interval
@@ -33,6 +33,7 @@ RESULT_COOKIE: Final = "penstock-note"
 # The most characters of each message or link in the cookie that carries an action's result. A character outside ASCII
 # usually takes 8 of the cookie's 4,096 bytes.
 RESULT_TEXT_MAX: Final = 480
+UNKNOWN_OUTCOME: Final = "The broker did not answer, so check whether this was done before you send it again: "
 
 router = APIRouter(default_response_class=HTMLResponse)
 _samplers: WeakKeyDictionary[Caller, Sampler] = WeakKeyDictionary()
@@ -143,7 +144,7 @@ def action(path: str) -> Callable[[Action], Action]:
             A `Secret` is rendered directly instead, so that it is never stored.
             """
             view = await view_of(request)
-            next_path = _get_referer_path(request, view)
+            next_path = get_referer_path(request)
             try:
                 async with request.form() as form:
                     with spell_choices(*RETRY_BUTTONS):
@@ -153,13 +154,12 @@ def action(path: str) -> Callable[[Action], Action]:
                 message = {"text": result.text, "link": result.link}
                 next_path = result.then or next_path
             except PenstockError as error:
-                message = {"error": str(error)}
+                doubt = UNKNOWN_OUTCOME if isinstance(error, (Closed, Timeout)) else ""
+                message = {"error": f"{doubt}{error}", "code": error.code}
 
             view.sampler.forget()  # The action may have made the cached answers of the broker stale.
             response = RedirectResponse(f"{view.root}{escape_path(next_path)}", 303)
-            texts = {name: cut(text, RESULT_TEXT_MAX) for name, text in message.items()}
-            cookie = quote(json.dumps(texts))
-            response.set_cookie(RESULT_COOKIE, cookie, path=view.root or "/", httponly=True, samesite="strict")
+            store_result(response, view.root, message)
             return response
 
         router.add_route(path, act, methods=["POST"])
@@ -187,6 +187,12 @@ def confirm(form: FormData, name: str) -> None:
         raise InvalidArgument("nothing was done", f"type {name} to confirm")
 
 
+def store_result(response: Response, root: str, message: Mapping[str, str]) -> None:
+    """Put the result of an action into a cookie, for the next page of the console to show."""
+    texts = {name: cut(text, RESULT_TEXT_MAX) for name, text in message.items()}
+    response.set_cookie(RESULT_COOKIE, quote(json.dumps(texts)), path=root or "/", httponly=True, samesite="strict")
+
+
 def read_last_result(request: Request) -> Mapping[str, str]:
     """Return the result of the last action from its cookie, or {} if there is none."""
     try:
@@ -212,7 +218,7 @@ def _prune_works(view: View) -> Any:
     return view.sampler.works
 
 
-def _get_referer_path(request: Request, view: View) -> str:
+def get_referer_path(request: Request) -> str:
     """Return the path and query of the page from which a form was submitted, or "/" if it is unknown.
 
     The host in the Referer header is ignored, so the result never leads to another site.
@@ -221,7 +227,7 @@ def _get_referer_path(request: Request, view: View) -> str:
         url = urlsplit(request.headers.get("referer", ""))
     except ValueError:  # The Referer is not a valid URL.
         return "/"
-    path = url.path.removeprefix(view.root)
+    path = url.path.removeprefix(request.scope.get("root_path", ""))
     if not path.startswith("/") or path.startswith("//"):
         return "/"
     return f"{path}?{url.query}" if url.query else path

@@ -12,6 +12,10 @@ let heardAt = Date.now();
 let sortedAt = Date.now();
 let isSorting = false; // Whether the next update may reorder rows.
 let isHeld = false;
+let isSending = false; // Whether a form is waiting for its response.
+let latest = null; // The latest rendering of the page's content.
+let twins = new Map(); // For each form in use, the same form in the rendering that is being applied, if it has one.
+let kept = []; // The forms in use and their edited fields. A refresh neither changes nor removes them.
 
 // -- times in the zone of the browser ---------------------------------------------------------------------------------
 
@@ -19,7 +23,7 @@ const time = new Intl.DateTimeFormat(undefined, { hour: "2-digit", minute: "2-di
 const day = new Intl.DateTimeFormat("sv", { year: "numeric", month: "2-digit", day: "2-digit" }); // 2026-01-31
 
 function localize(root) {
-  for (const each of root.querySelectorAll("[data-zone]")) each.value = time.resolvedOptions().timeZone;
+  for (const each of root.querySelectorAll("[data-zone]")) each.defaultValue = time.resolvedOptions().timeZone;
   const today = day.format(new Date());
   for (const each of root.querySelectorAll("time[datetime]")) {
     const at = new Date(each.dateTime);
@@ -39,6 +43,8 @@ function update(old, fresh) {
     return;
   }
   if ("own" in old.dataset) return; // This script manages the element's content itself.
+  if (kept.includes(old)) return updateRows(old, fresh);
+  if (old.nodeName === "FORM") old.reset(); // Otherwise a field that was once edited would not follow its default.
   if (old.nodeName === "DETAILS") fresh.open = old.open; // Keep it open or closed as the user left it.
   const isAtEnd = "follow" in old.dataset && old.scrollTop + old.clientHeight >= old.scrollHeight - 4;
   for (const { name, value } of fresh.attributes) {
@@ -51,18 +57,37 @@ function update(old, fresh) {
   if (isAtEnd) old.scrollTop = old.scrollHeight;
 }
 
+// Keep the tables in a form up to date while the rest of the form stands still.
+function updateRows(form, fresh) {
+  const bodies = [...fresh.querySelectorAll("tbody")].map((body) => [placeOf(body), body]);
+  for (const body of form.querySelectorAll("tbody")) {
+    const at = bodies.findIndex(([place]) => place === placeOf(body));
+    if (at >= 0) updateChildren(body, bodies.splice(at, 1)[0][1]);
+  }
+}
+
+function keyOf(node) {
+  if (node.nodeName === "FORM") return node.getAttribute("action");
+  return node.dataset?.key ?? (node.nodeName === "TR" ? node.querySelector("[type=checkbox]")?.value : undefined);
+}
+
+// Return whether `fresh` is the new rendering of `old`. What surrounds a form in use moves together with that form.
+function isSame(old, fresh) {
+  if (old.nodeName !== fresh.nodeName || keyOf(old) !== keyOf(fresh)) return false;
+  return [...twins].every(([form, twin]) => !twin || old.contains(form) === fresh.contains(twin));
+}
+
 function updateChildren(old, fresh) {
   const plain = nodesOf(old);
   const pairs = nodesOf(fresh).map((node) => {
-    const key = node.dataset?.key;
-    const at = plain.findIndex((each) => each.nodeName === node.nodeName && each.dataset?.key === key);
+    const at = plain.findIndex((each) => isSame(each, node));
     return [node, at < 0 ? null : plain.splice(at, 1)[0]];
   });
-  for (const node of plain) node.remove();
+  for (const node of plain) if (!kept.some((each) => node.contains(each))) node.remove();
   let last = null; // The node after which the next node belongs.
   for (const [node, match] of pairs) {
     if (match) update(match, node);
-    const isPlaced = match && (match.dataset?.key && !isSorting ? true : before(match) === last);
+    const isPlaced = match && (match.dataset?.key && !isSorting ? true : before(match, plain) === last);
     if (!isPlaced) old.insertBefore(match ?? node, last ? last.nextSibling : old.firstChild);
     if (!match) showEnds(node);
     last = match ?? node;
@@ -81,16 +106,29 @@ function nodesOf(parent) {
   return [...parent.childNodes].filter((node) => !isBlank(node));
 }
 
-function before(node) {
+function before(node, skipped) {
   do node = node.previousSibling;
-  while (node && isBlank(node));
+  while (node && (isBlank(node) || skipped.includes(node)));
   return node;
 }
 
-function show(html) {
-  const fresh = new DOMParser().parseFromString(html, "text/html").body;
-  localize(fresh);
+function applyLatest() {
+  const fresh = latest.cloneNode(true);
+  const forms = [...main.querySelectorAll("form")].filter(isInUse);
+  twins = new Map(forms.map((form) => [form, findTwin(fresh, form)]));
+  kept = [...forms, ...forms.flatMap(fieldsOf).filter(isEdited)];
   updateChildren(main, fresh);
+}
+
+// Bring the forms that the user has left up to date, even if the server has nothing new.
+function catchUp() {
+  if (kept.length) applyLatest();
+}
+
+function show(html) {
+  latest = new DOMParser().parseFromString(html, "text/html").body;
+  localize(latest);
+  applyLatest();
   if (isSorting) sortedAt = Date.now();
   isSorting = false;
   document.dispatchEvent(new Event("refreshed"));
@@ -101,23 +139,40 @@ function show(html) {
 function connect() {
   source?.close();
   source = null;
-  if (document.hidden || isHeld) return;
+  if (document.hidden || isHeld || isSending) return;
   source = new EventSource(location.href);
   source.addEventListener("message", (event) => {
     if (isHeld) return;
     show(JSON.parse(event.data));
     heard();
   });
-  source.addEventListener("same", heard);
-  source.addEventListener("reload", () => location.reload());
+  source.addEventListener("same", () => {
+    catchUp();
+    heard();
+  });
+  source.addEventListener("reload", () => reload(false));
   source.addEventListener("trouble", (event) => lost(JSON.parse(event.data)));
   source.addEventListener("error", async () => {
     lost("");
     if (source?.readyState !== EventSource.CLOSED) return; // The browser reconnects automatically.
     const answer = await fetch(location.href, { headers: { Accept: "text/html" } }).catch(() => null);
-    if (answer && !answer.ok) location.reload(); // Show the error page or the login form.
-    else setTimeout(connect, 3000);
+    if (answer && !answer.ok) reload(answer.status === 401);
+    setTimeout(connect, 3000);
   });
+}
+
+// Show the login form or the error page. An error page would take away what the user has typed, so it has to wait.
+function reload(needsLogin) {
+  const forms = [...main.querySelectorAll("form")];
+  if (isSending) return;
+  if (!needsLogin && forms.some(hasEdits)) return lost("This page cannot be loaded now. It stays open for your input.");
+  saveDrafts(forms, false);
+  location.reload();
+}
+
+function resume() {
+  isSending = false;
+  connect();
 }
 
 function heard() {
@@ -156,7 +211,9 @@ setInterval(() => {
   if (source && Date.now() - heardAt > SILENT_MS) lost("");
 }, 1000);
 document.addEventListener("visibilitychange", connect);
-window.addEventListener("pageshow", (event) => event.persisted && connect()); // The user navigated back to this page.
+window.addEventListener("pageshow", (event) => event.persisted && resume()); // The user navigated back to this page.
+window.navigation?.addEventListener("navigateerror", () => isSending && resume()); // The user has stopped waiting.
+document.addEventListener("toggle", catchUp, true);
 
 // -- what the mouse does ----------------------------------------------------------------------------------------------
 
@@ -175,9 +232,17 @@ document.addEventListener("click", async (event) => {
   }
 });
 
-// Stop the stream on submit. If this page noticed that its queue is gone, its reload would cancel the navigation.
 document.addEventListener("submit", (event) => {
-  if (event.target.method !== "dialog") source?.close();
+  const form = event.target;
+  if (form.method === "dialog") return;
+  if (form.method === "post") {
+    if (isSending) event.preventDefault(); // The server would carry out both requests.
+    else stopIfOutdated(event, latest);
+    if (event.defaultPrevented) return;
+    isSending = true;
+    saveDrafts(form.querySelector("[name=confirm]") ? [] : [form], true); // A confirmation counts only once.
+  }
+  source?.close(); // If this page noticed that its queue is gone, its reload would cancel the navigation.
 });
 
 document.addEventListener("change", (event) => {
@@ -252,29 +317,6 @@ document.addEventListener("keydown", (event) => {
   } else if (event.key === "Enter" && at) choose(event.target, ...at); // A refresh may have reset the link.
 });
 
-// -- restoring the form's input after the broker refuses it -----------------------------------------------------------
-
-document.addEventListener("submit", ({ target }) => {
-  if (target.method !== "post") return;
-  source?.close(); // A reload of this page, after its object is deleted, would cancel the navigation.
-  if (target.querySelector("[type=password], [name=confirm]")) return;
-  sessionStorage.typed = JSON.stringify([target.getAttribute("action"), [...new FormData(target)]]);
-});
-
-function restoreTyped() {
-  const [action, fields] = JSON.parse(sessionStorage.typed ?? "[]");
-  delete sessionStorage.typed;
-  const form = document.querySelector(".note.bad") && main.querySelector(`form[action="${CSS.escape(action)}"]`);
-  const menu = form?.closest("details");
-  if (!menu) return;
-  menu.open = true;
-  for (const [name, value] of fields) {
-    const field = form.elements[name];
-    if (field?.type === "checkbox") field.checked = true;
-    else if (field && field.type !== "hidden") field.value = value;
-  }
-}
-
 // -- keys -------------------------------------------------------------------------------------------------------------
 
 let isGoing = false; // Whether "g" was pressed, so that the next key selects a page.
@@ -323,7 +365,8 @@ document.addEventListener("keydown", (event) => {
 
 localize(document);
 showEnds(main);
-restoreTyped();
+latest = main.cloneNode(true);
+restoreDrafts(main);
 document.querySelector("nav [aria-current]")?.scrollIntoView({ block: "nearest", inline: "center" });
 document.getElementById("keys").hidden = false;
 connect();

@@ -7,7 +7,7 @@ from starlette.datastructures import FormData
 from ....client.overview import make_name_filter
 from ....client.tables.rows import Row
 from ....client.types.queues import TableInfo
-from ....common.errors import NotFound
+from ....common.errors import Conflict, NotFound
 from ....protocol.named_classes import keep_unknown_classes
 from ....protocol.queue_options import TABLE
 from ..bodies import json_text, value_text
@@ -77,10 +77,19 @@ async def delete(view: View, form: FormData, name: str) -> Done:
 
 @action("/tables/{name}/put")
 async def put(view: View, form: FormData, name: str) -> Done:
-    """Write a row, unless it has changed since the page was opened."""
+    """Write a row, unless it has changed since the form was opened."""
     key = str(form.get("key", ""))
     version = str(form.get("version", "0"))
-    await view.client.table(name).put(key, json_argument(form, "value"), int(version) if version.isdecimal() else 0)
+    expected = int(version) if version.isdecimal() else 0
+    try:
+        await view.client.table(name).put(key, json_argument(form, "value"), expected)
+    except Conflict as error:
+        if not expected:
+            raise Conflict(f"the row {key} exists already, so nothing was written", "open it to edit it") from error
+        raise Conflict(
+            f"somebody else has changed the row {key} meanwhile, so nothing was written",
+            "compare your text with the current value, and press Write again to replace that value",
+        ) from error
     return Done(f"The row {key} was written.", then=f"/tables/{name}/row{query_text({'id': key})}")
 
 
