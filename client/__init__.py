@@ -27,6 +27,7 @@ if _typing.TYPE_CHECKING:
     from .messages.async_messages import AsyncWatch as AsyncWatch
     from .messages.consumer import Consumer as Consumer
     from .messages.consumer import Message as Message
+    from .messages.dead_letters import DeadLetter as DeadLetter
     from .messages.events import Event as Event
     from .messages.events import Watch as Watch
     from .messages.producer import Producer as Producer
@@ -89,6 +90,7 @@ _MODULES = {
     ".jobs.outcomes": "JobOutcome",
     ".messages.async_messages": "AsyncAckReceipt AsyncConsumer AsyncMessage AsyncProducer AsyncReceipt AsyncWatch",
     ".messages.consumer": "Consumer Message",
+    ".messages.dead_letters": "DeadLetter",
     ".messages.events": "Event Watch",
     ".messages.producer": "Producer",
     ".messages.receipt": "AckReceipt Receipt",

@@ -110,6 +110,8 @@ class AsyncClient(
 
     create_group = make_async(Client.create_group)
     seek_group = make_async(Client.seek_group)
+    dead_letters = make_async(Client.dead_letters)
+    count_dead_letters = make_async(Client.count_dead_letters)
     retry_group = make_async(Client.retry_group)
     list_groups = make_async(Client.list_groups)
     describe_group = make_async(Client.describe_group)

@@ -357,7 +357,63 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
         """
         return self._run(operations.seek_group(topic, group, pack_start(start)))
 
-    def retry_group(self, topic: str, group: str, limit: int | None = None, *, once: str | None = None) -> int:
+    def dead_letters(
+        self,
+        name: str,
+        group: str | None = None,
+        *,
+        cause: str | None = None,
+        after: int | None = None,
+        limit: int = 100,
+        max_bytes: int | None = None,
+        consistency: Consistency = "primary",
+    ) -> list[penstock.DeadLetter]:
+        """Return the dead letters of a queue or topic with their bodies and errors, oldest first. They stay in place.
+
+        Args:
+            name: The name of the queue or topic.
+            group: Return only the dead letters of this consumer group.
+            cause: Return only the dead letters with this cause, as `count_dead_letters` names it.
+            after: The `position` of the last dead letter that you already have.
+            limit: The maximum number of dead letters.
+            max_bytes: Stop fetching more dead letters once their bodies add up to this size.
+            consistency: With `"local"`, any node answers from its own copy.
+
+        Raises:
+            NotFound: The queue, topic or group does not exist.
+            InvalidArgument: An argument is invalid.
+        """
+        from .messages.dead_letters import list_letters  # imported here because few programs need it
+
+        reader = self._new_closed_consumer(name, "")
+        return self._run(list_letters(reader, group, cause, after, limit, max_bytes), consistency)
+
+    def count_dead_letters(
+        self, name: str, group: str | None = None, *, consistency: Consistency = "primary"
+    ) -> dict[str, int]:
+        """Return the number of dead letters for each cause, most frequent first. `DeadLetter` explains causes.
+
+        Args:
+            name: The name of the queue or topic.
+            group: Count only the dead letters of this consumer group.
+            consistency: With `"local"`, any node answers from its own copy.
+
+        Raises:
+            NotFound: The queue, topic or group does not exist.
+        """
+        from .messages.dead_letters import rank_causes  # imported here because few programs need it
+
+        return self._run(rank_causes(name, group), consistency)
+
+    def retry_group(
+        self,
+        topic: str,
+        group: str,
+        limit: int | None = None,
+        *,
+        offsets: Iterable[int] | None = None,
+        once: str | None = None,
+    ) -> int:
         """Deliver the dead letters of a group to that group again, and return their number.
 
         Their failures count from zero. A dead letter stays where it is if the topic has already deleted its message.
@@ -366,6 +422,8 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
             topic: The name of the topic.
             group: The name of the group.
             limit: The maximum number of dead letters, oldest first. `None` retries all of them.
+            offsets: Retry only the messages that have these offsets in the topic, as in `DeadLetter.offset`. An offset
+                that has no dead letter of this group is skipped.
             once: An idempotency key of up to 90 characters. If the same user repeats the call with this key within 24
                 hours, nothing is done, and the first result is returned.
 
@@ -373,7 +431,7 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
             NotFound: The topic or group does not exist.
             InvalidArgument: An argument is invalid.
         """
-        return self._run(once_each(once, operations.retry_group(topic, group, limit)))
+        return self._run(once_each(once, operations.retry_group(topic, group, limit, offsets)))
 
     def list_groups(self, topic: str, *, consistency: Consistency = "primary") -> list[GroupInfo]:
         """Return the groups of a topic with their counts and lag, sorted by name.

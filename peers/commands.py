@@ -116,6 +116,7 @@ class RetryGroup(NamedTuple):
     topic: str
     group: str
     limit: int
+    offsets: Ranges = ()  # If not empty, only these messages of the topic are redelivered. From protocol 8 on.
 
 
 class AppendMessages(NamedTuple):
@@ -929,6 +930,6 @@ WITH_LATE_FIELD = frozenset(
     CODES[kind]
     for kind in (
         Complete, Nack, Reject, Release, Progress, Pull, NotePool, Restore, Create, CreateBound, Configure, ForgetJobs,
-        OpenSession, AddSchedule,
+        OpenSession, AddSchedule, RetryGroup,
     )
 )  # fmt: skip

@@ -19,6 +19,7 @@ from ...protocol.queue_options import QUEUE
 from ..earlier_rows import read_attempt
 from ..queues.message_ranges import NEVER, READY, Extent, PendingRange, Span
 from ..queues.queue import Queue
+from ..queues.ranges import RangeSet
 from ..state.job_status import Jobs, job_queue
 from ..state.sessions import Body
 from ..state.state import State
@@ -206,7 +207,7 @@ def retry_group(state: State, entry: Entry, command: cmd.RetryGroup) -> Body:
     """Redeliver a group's oldest dead letters to that group, with their failure counts reset to zero."""
     topic = topic_of(state, command.topic)
     group = state.group(topic, command.group)
-    group_letters = list(_letters_of_group(state, topic, group.name, command.limit))
+    group_letters = list(_letters_of_group(state, topic, command))
     for letters, attempt in group_letters:
         # If the group was rewound, it may be about to deliver the message anyway. Then only the dead letter is removed.
         for start, stop in group.reopen(letters.origin, letters.origin + letters.end - letters.first):
@@ -221,29 +222,33 @@ def retry_group(state: State, entry: Entry, command: cmd.RetryGroup) -> Body:
     return {"count": sum(letters.end - letters.first for letters, _ in group_letters)}
 
 
-def _letters_of_group(state: State, topic: Queue, group: str, limit: int) -> Iterator[tuple[DeadLetters, int]]:
-    """Yield up to `limit` of a group's dead letters whose messages are still in the topic.
+def _letters_of_group(state: State, topic: Queue, command: cmd.RetryGroup) -> Iterator[tuple[DeadLetters, int]]:
+    """Yield the dead letters that a command selects, as far as their messages are still in the topic.
 
     Each range of dead letters is yielded with the number of its last attempt.
     """
+    selected = RangeSet()
+    for first, count in command.offsets or ((0, topic.next),):
+        selected.include(first, min(first + count, topic.next))
+
+    limit = command.limit
     for dead_queue, extent, first, end in _scan_waiting_letters(state, topic):
         headers = extent.extra_headers or {}
-        if headers.get(ORIGIN_GROUP) != group:
+        if headers.get(ORIGIN_GROUP) != command.group:
             continue
 
-        # Skip the dead letters whose messages have been trimmed from the topic.
+        # `start` and `stop` are offsets in the topic. Messages below `topic.trimmed` have been deleted.
         origin = _origin_offset(extent, first)
-        trimmed_count = max(0, topic.trimmed - origin)
-        first = first + trimmed_count
-        origin = origin + trimmed_count
-        end = min(end, first + limit)
-        if first >= end or not _is_same_message(topic, origin, extent, first):
-            continue
+        for start, stop in selected.within(max(origin, topic.trimmed), origin + end - first):
+            count = min(stop - start, limit)
+            dead_offset = first + start - origin
+            if count <= 0 or not _is_same_message(topic, start, extent, dead_offset):
+                continue
 
-        yield DeadLetters(dead_queue, first, end, origin), read_attempt(headers)
-        limit -= end - first
-        if not limit:
-            return
+            yield DeadLetters(dead_queue, dead_offset, dead_offset + count, start), read_attempt(headers)
+            limit -= count
+            if not limit:
+                return
 
 
 def _is_same_message(topic: Queue, offset: int, letters: Extent, dead_offset: int) -> bool:

@@ -23,6 +23,7 @@ from .extents import Extents
 from .job_arrays import JobArrays
 from .job_records import JobRecords
 from .key_order import KeyOrder
+from .letter_counts import LetterCounts
 from .message_ids import MessageIds
 from .message_ranges import Extent
 from .message_sizes import MessageSizes
@@ -124,6 +125,7 @@ class Queue:
         self.has_properties = False
         self.submitters = Submitters(id, store)
         self.totals_at_load = (0, 0)  # The result of `totals` when an idle queue was loaded from disk.
+        self.letter_counts: LetterCounts | None = None  # Only the dead-letter queue of a topic gets these counts.
 
         self.next_group_id = 0
         self.groups: dict[str, Group] = {}

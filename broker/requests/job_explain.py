@@ -13,6 +13,7 @@ from typing import Any, Final, NamedTuple
 
 from ...common.units import moment_text, size_text
 from ...peers.commands import JobKinds, Ranges
+from ...protocol.access import DEAD_SUFFIX
 from ...protocol.headers import pool_option, without_suffix
 from ...protocol.job_needs import JobKind, Room, kind_of
 from ...protocol.job_status import IN_HAND, UNFINISHED, JobStatus, status_in
@@ -232,6 +233,10 @@ def _explain_drained(hosts: Sequence[str]) -> dict[str, Any]:
 
 def _explain_no_consumer(state: State, name: str, granted_ms: int) -> dict[str, Any]:
     """Say that a queue has no consumer, and when it last delivered a message."""
+    if name.endswith(DEAD_SUFFIX):
+        source = name.removesuffix(DEAD_SUFFIX)
+        return _reason("no_consumer", f"it is a dead letter of {source}, and stays until you retry or delete it")
+
     delivery_text = ""
     if granted_ms:
         delivery_text = f", the last message was delivered at {moment_text(state.clock.at(granted_ms))}"

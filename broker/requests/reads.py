@@ -27,6 +27,7 @@ from ..state.state import EVERY_ROW, State
 from ..state.status_runs import counts_of_block, status_runs
 from ..state.tenants import tenants_info
 from . import access_reads, job_outcomes, job_reads, job_search, study_reads, table_reads, value_reads
+from .dead_letters import add_letter_counts, list_letters
 from .demand import demand
 from .job_codes import job_codes, pool_code
 from .payload_reader import PayloadReader, ReadResult, build_delivery, list_omitted
@@ -50,12 +51,14 @@ def list_queues(state: State, args: Args, now_ms: int, payload: PayloadReader, c
 
     items: list[dict[str, Any]] = []
     group_count = 0
+    work_max = state.work + job_search.SEARCH_WORK
     for name in names[: args["limit"]]:
         # Also limit the total number of consumer groups in the reply, because statistics are computed for each one.
         if items and group_count + len(state.queues[name].groups) > ITEMS_MAX:
             break
         group_count += len(state.queues[name].groups)
         items.append(queue_info(state, state.queues[name], now_ms))
+        add_letter_counts(state, state.queues[name], items[-1], work_max)
     return ReadResult({"items": items, "more": len(items) < len(names)})
 
 
@@ -77,6 +80,7 @@ def describe(state: State, args: Args, now_ms: int, payload: PayloadReader, call
     queue = state.queue(args["name"])
     group = state.group(queue, args["group"]).name if "group" in args else None
     info = queue_info(state, queue, now_ms, group) | {"id": queue.id}
+    add_letter_counts(state, queue, info, state.work + job_search.SEARCH_WORK)
     if only_visible_user(caller, queue.name) is None:  # Keys and tenants belong to other users' jobs.
         if queue.options.fair_by is not None:
             info |= tenants_info(state, queue, now_ms)
@@ -265,7 +269,7 @@ READS: Mapping[str, Read] = {
     "job_info": job_reads.job_info, "job_saved": job_reads.read_saved_value, "whoami": access_reads.whoami,
     "users": access_reads.list_users, "roles": access_reads.list_roles, "keys": access_reads.list_keys,
     "rows_get": table_reads.get_rows, "rows_scan": table_reads.scan_rows, "answered": table_reads.get_stored_answer,
-    "audit": access_reads.audit, "value_read": value_reads.read_value,
+    "audit": access_reads.audit, "value_read": value_reads.read_value, "dead_letters": list_letters,
 }  # fmt: skip
 WAITING_READS: Mapping[str, WaitingRead] = {
     "job_result": job_outcomes.job_result, "outcomes": job_outcomes.outcomes, "read": read, "call": job_outcomes.call,

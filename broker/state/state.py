@@ -553,6 +553,8 @@ class State(Meter):
             return
 
         self.queues_with_ended_jobs[queue.name] = None
+        if queue.letter_counts is not None:
+            queue.letter_counts.on_finished(queue.extents, first, end)
         if self.schedules.by_name and status == JobStatus.DONE:
             self.schedules.record_done(queue.extents, first, end)
         # Only the messages below `sizes.end` have known individual sizes, which can be released at once.

@@ -10,9 +10,11 @@ from ..common import output
 from ..common.options import CommandGroup, Options, ReadCommand, complete_names, confirm
 from ..common.positions import parse_start
 from ..common.told import print_outcome
+from .dead_letters import dead_letter_options, print_dead_letters
 from .queues import info_row
 
-COLUMNS = ("name", "lag", "ready", "delayed", "leased", "done", "dead", "floor", "oldest_ms")
+COLUMNS = ("name", "lag", "ready", "delayed", "leased", "done", "dead", "floor", "oldest_ms", "dead_letters")
+TERMINAL_COLUMNS = ("name", "lag", "ready", "delayed", "leased", "done", "dead_letters", "floor", "oldest_ms")
 
 topic_argument = click.argument("topic", shell_complete=complete_names("topic"))
 group_argument = click.argument("group")
@@ -71,11 +73,12 @@ def create(options: Options, topic: str, group: str, start: str, at: str | None)
 def list_(options: Options, topic: str) -> None:
     """List the groups of a topic.
 
-    Columns: name, lag (messages not yet processed), ready, delayed, leased, done, dead, floor (all messages before this
-    offset are processed), oldest_ms.
+    Columns: name, lag (messages not yet processed), ready, delayed, leased, done, dead (total since the group was
+    created), floor (all messages before this offset are processed), oldest_ms, dead_letters (dead now). A terminal
+    omits dead.
     """
     with options.connect_for_reading() as client:
-        output.print_rows(map(info_row, client.list_groups(topic)), COLUMNS, options.json)
+        output.print_rows(map(info_row, client.list_groups(topic)), COLUMNS, options.json, "", TERMINAL_COLUMNS)
 
 
 @group.command(cls=ReadCommand)
@@ -107,18 +110,34 @@ def seek(options: Options, topic: str, group: str, start: str, at: str | None) -
         output.print_item(info_row(client.seek_group(topic, group, position)), options.json)
 
 
+@group.command(cls=ReadCommand)
+@topic_argument
+@group_argument
+@dead_letter_options
+@click.pass_obj
+def dead(options: Options, topic: str, group: str, causes: bool, cause: str | None, limit: int) -> None:
+    """Show a group's dead letters with their errors, oldest first.
+
+    Columns: offset (in the topic), key, error, body (or its size, if it is not valid UTF-8).
+    """
+    print_dead_letters(options, topic, group, causes, cause, limit)
+
+
 @group.command()
 @topic_argument
 @group_argument
+@click.option(
+    "--offset", "offsets", type=click.IntRange(min=0), multiple=True, help="Retry only this message. Can be repeated."
+)
 @click.option("--limit", type=click.IntRange(min=1), help="Retry at most this many dead letters, oldest first.")
 @click.pass_obj
-def retry(options: Options, topic: str, group: str, limit: int | None) -> None:
+def retry(options: Options, topic: str, group: str, offsets: tuple[int, ...], limit: int | None) -> None:
     """Redeliver a group's dead letters.
 
     Other groups do not receive them again.
     """
     with options.connect() as client:
-        retried = client.retry_group(topic, group, limit)
+        retried = client.retry_group(topic, group, limit, offsets=offsets or None)
         output.print_item({"topic": topic, "group": group, "retried": retried}, options.json)
 
 

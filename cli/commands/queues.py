@@ -15,6 +15,7 @@ from ..common.flags import queue_flags, select_given_options
 from ..common.options import CommandGroup, Options, ReadCommand, complete_names, confirm
 from ..common.told import print_outcome
 from ..jobs.notify import notify_of_queue
+from .dead_letters import dead_letter_options, print_dead_letters
 from .messages import message_row
 
 if TYPE_CHECKING:
@@ -199,6 +200,19 @@ def peek(options: Options, name: str, limit: int) -> None:
             for item in items:
                 item.setdefault("body", f"({len(b64decode(item.get('body_base64', '')))} bytes)")
         output.print_rows(items, ("offset", "key", "body"), options.json)
+
+
+@queue.command(cls=ReadCommand)
+@name_argument
+@dead_letter_options
+@click.pass_obj
+def dead(options: Options, name: str, causes: bool, cause: str | None, limit: int) -> None:
+    """Show a queue's dead letters with their errors, oldest first.
+
+    Columns: offset, key, error, body (or its size, if it is not valid UTF-8). `penstock job retry NAME/OFFSET` sends
+    one back to the queue.
+    """
+    print_dead_letters(options, name, None, causes, cause, limit)
 
 
 @queue.command()

@@ -18,7 +18,7 @@ from .queues import EMPTYING_COMMANDS, apply_config_flags, describe_expecting_ki
 if TYPE_CHECKING:
     from ...client.messages.replay import Start, Stop
 
-COLUMNS = ("name", "first", "next", "bytes", "groups", "lag", "oldest_ms")
+COLUMNS = ("name", "first", "next", "bytes", "groups", "lag", "oldest_ms", "dead_letters")
 
 topic_argument = click.argument("topic", shell_complete=complete_names("topic"))
 
@@ -56,7 +56,7 @@ def list_(options: Options) -> None:
     """List all topics.
 
     Columns: name, first (offset of the oldest message), next (offset of the next message), bytes, groups, lag (messages
-    that the slowest group has not processed), oldest_ms.
+    that the slowest group has not processed), oldest_ms, dead_letters (currently in NAME.dead).
     """
     with options.connect_for_reading() as client:
         infos = client.list_topics()

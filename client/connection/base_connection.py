@@ -191,6 +191,11 @@ class BaseConnection(ABC):
         """Whether the broker can leave an event to another version of its handler."""
         return self.session.revision >= PROTOCOLS[KEEPING_PROTOCOL].revision
 
+    @property
+    def lists_dead_letters(self) -> bool:
+        """Whether the broker has the operation `dead_letters`."""
+        return self.session.revision >= PROTOCOLS[KEEPING_PROTOCOL].revision
+
     def blocks_application(self) -> bool:
         """Return whether none of the application's code can run while the current call waits for the broker."""
         return False

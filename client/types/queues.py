@@ -143,6 +143,7 @@ class AnyOptions(ChangeableQueueOptions, ChangeableTopicOptions, TableOptions, t
     """All options that `Client.configure` can change on a queue, topic or table."""
 
 
+@load_older_pickles
 @dataclass(frozen=True, slots=True)
 class GroupInfo:
     """The message counts of one consumer group of a topic.
@@ -154,10 +155,12 @@ class GroupInfo:
         waiting: The number of messages that wait for their parent jobs.
         leased: The number of messages that consumers hold.
         done: The number of acked messages.
-        dead: The number of messages that became dead letters.
+        dead: The number of times that a message became a dead letter. A retry does not lower it.
         floor: The offset below which all messages are done.
         lag: The number of unfinished messages: ready, delayed, waiting or leased.
         oldest_ms: The age in milliseconds of the oldest unfinished message, or `None` if there is none.
+        dead_letters: The number of the group's dead letters that are in the queue `NAME.dead` now. It is `None` in the
+            result of a call that changes the topic or the group, and if the broker is older than 0.11.0.
     """
 
     name: str
@@ -170,11 +173,12 @@ class GroupInfo:
     floor: int
     lag: int
     oldest_ms: int | None
+    dead_letters: int | None = field(default=None, compare=False)
 
     @classmethod
     def from_body(cls, body: Mapping[str, Any]) -> GroupInfo:
         """Build an instance from the broker's reply. For internal use."""
-        return cls(**{name: body[name] for name in cls.__slots__})
+        return cls(**{name: body[name] for name in cls.__slots__ if name in body})
 
 
 @dataclass(frozen=True, slots=True)

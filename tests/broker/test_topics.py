@@ -193,6 +193,19 @@ def test_retried_dead_letters_survive_a_restart() -> None:
         assert again.pull("news", 9, **LEASED).bodies == [b"c"]
 
 
+def test_the_list_of_dead_letters_and_a_single_retry_survive_a_restart() -> None:
+    for entries in (1, 10_000):  # from a checkpoint, and from the log
+        world = World(limits=Limits(checkpoint_entries=entries))
+        client = dead_in_a_group(world)
+        assert client.do("group_retry", topic="news", group="g", offsets=[[2, 2**40]]).ok["count"] == 1
+        world.restart(clean=False)
+        again = Client(world, "ana", client.session)
+        assert [group["dead_letters"] for group in again.do("describe", name="news").ok["groups"]] == [1, 0]
+        assert again.do("dead_letters", name="news").ok["runs"] == ((0, 1, "news", "g", 1, "it was rejected"),)
+        assert again.do("dead_letters", name="news", bodies=True).bodies == [b"b"]
+        assert again.pull("news", 9, **LEASED).bodies == [b"c"]
+
+
 def test_a_message_that_died_twice_can_be_retried_again() -> None:
     client = dead_in_a_group(World())
     for _ in range(3):

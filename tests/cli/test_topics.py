@@ -147,3 +147,21 @@ def test_retention_can_be_changed(shell: Any, topic: str) -> None:
     (info,) = shell.json("topic", "configure", topic, "--retention-messages", "9", "--retention", "none")
     options = info["options"]
     assert (options["retention_ms"], options["retention_messages"], options["retry_delay_ms"]) == (None, 9, 2000)
+
+
+def test_dead_letters_are_counted_shown_and_retried_singly(shell: Any, topic: str) -> None:
+    with penstock.connect(shell.endpoint) as client:
+        client.create_group(topic, "g")
+        messages = client.lease_messages(topic, 3, group="g")
+        client.settle(reject={message.lease_token: f"no row {message.offset}" for message in messages})
+
+    assert shell.ok("group", "dead", topic, "g", "--causes") == "3\tno row …\n"
+    assert shell.json("group", "retry", topic, "g", "--offset", "1")[0]["retried"] == 1
+    letters = shell.json("group", "dead", topic, "g")
+    assert [(row["offset"], row["error"], row["body"]) for row in letters] == [
+        (0, "no row 0", "a"),
+        (2, "no row 2", "c"),
+    ]
+    assert shell.ok("queue", "dead", topic, "--limit", "1").split("\t")[2:] == ["no row 0", "a\n"]
+    (group,) = shell.json("group", "list", topic)
+    assert (group["dead"], group["dead_letters"]) == (3, 2)

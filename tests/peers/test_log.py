@@ -39,7 +39,7 @@ EXAMPLES: dict[type[Any], st.SearchStrategy[Any]] = {
     cmd.Pause: st.builds(cmd.Pause, text, st.booleans()),
     cmd.CreateGroup: st.builds(cmd.CreateGroup, text, text, text, numbers),
     cmd.SeekGroup: st.builds(cmd.SeekGroup, text, text, text, numbers),
-    cmd.RetryGroup: st.builds(cmd.RetryGroup, text, text, numbers),
+    cmd.RetryGroup: st.builds(cmd.RetryGroup, text, text, numbers, st.just(()) | ranges),
     cmd.DeleteGroup: st.builds(cmd.DeleteGroup, text, text),
     cmd.AppendMessages: st.builds(
         cmd.AppendMessages,

@@ -476,7 +476,9 @@ def test_what_others_have_written_is_shown_as_text_and_cut(web: TestClient, clie
         "/queues/evil",
         "/jobs?queue=evil",
         "/jobs/evil/0",
-        "/jobs/evil/1",
+        "/queues/evil/messages/1",
+        "/queues/evil/dead",
+        "/queues/evil.dead/messages/0",
         "/tables/evil.rows",
         "/events",
     ):

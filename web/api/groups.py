@@ -2,6 +2,8 @@
 
 from typing import Annotated, Any, Final
 
+from fastapi import Query
+
 from ...client.types.queues import GroupInfo
 from ...common.errors import AlreadyExists
 from ...protocol.kinds import Moment, OneOf
@@ -10,12 +12,13 @@ from ...protocol.queue_options import TOPIC
 from ..access import Caller
 from .answers import Answer, Api, Page, page_of
 from .bodies import Once
-from .kinds import After, Fields, Limit, Name, OptionalLimit, QueueName
+from .kinds import After, Fields, Limit, Name, Offset, OptionalLimit, QueueName
 from .queues import Count, describe_as
 
 api = Api("topics")
 
 START_FIELDS: Final = {"start": OneOf(EARLIEST, LATEST), "offset": POSITION, "at_ms": Moment()}
+Offsets = Annotated[list[Offset] | None, Query()]
 
 
 @api.get("/topics/{name}/groups")
@@ -52,9 +55,14 @@ async def put_group(
 
 
 @api.post("/topics/{name}/groups/{group}/retry-dead")
-async def retry_group(name: QueueName, group: Name, client: Caller, once: Once, limit: OptionalLimit = None) -> Count:
-    """Redeliver a group's dead letters to that group, oldest first."""
-    return Count(await client.retry_group(name, group, limit, once=once))
+async def retry_group(
+    name: QueueName, group: Name, client: Caller, once: Once, limit: OptionalLimit = None, offset: Offsets = None
+) -> Count:
+    """Redeliver a group's dead letters to that group, oldest first.
+
+    With `offset`, which you can repeat, only the messages at these offsets of the topic are redelivered.
+    """
+    return Count(await client.retry_group(name, group, limit, offsets=offset, once=once))
 
 
 @api.delete("/topics/{name}/groups/{group}", status_code=204)

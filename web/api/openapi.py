@@ -12,7 +12,7 @@ from ...client.connection.operations import list_task_schemas
 from ...common.errors import PenstockError
 from ..access import Caller
 from ..errors import Problem
-from . import calls, cluster, events, groups, jobs, messages, queues, schedules, tables, users
+from . import calls, cluster, dead_letters, events, groups, jobs, messages, queues, schedules, tables, users
 from .task_routes import with_task_routes
 
 PREFIX: Final = "/v1"
@@ -28,8 +28,8 @@ SECURITY_SCHEMES: Final = {
 
 api = APIRouter(prefix=PREFIX)
 for resource_router in (
-    queues.queues, messages.api, jobs.api, calls.api, queues.topics, groups.api, queues.tables, tables.api,
-    schedules.api, events.api, cluster.api, users.api,
+    queues.queues, messages.api, dead_letters.api, jobs.api, calls.api, queues.topics, groups.api, queues.tables,
+    tables.api, schedules.api, events.api, cluster.api, users.api,
 ):  # fmt: skip
     api.include_router(resource_router)
 

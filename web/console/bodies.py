@@ -6,12 +6,15 @@ from typing import Any, Final
 
 from msgpack import ExtType
 
+from ...client.messages.message import BaseMessage
+from ...client.types.job_details import mask_environment, value_of
 from ...common.errors import InvalidArgument, ProtocolError, visible
 from ...common.text.json_values import with_string_keys
 from ...common.text.plain_forms import to_plain_form
 from ...protocol import values
 from ...protocol.digits import dump_exactly
-from .templates import cut
+from ...protocol.headers import COMMAND, FROM, TASK
+from .templates import counted, cut
 
 ITEMS_MAX: Final = 200  # The most items to show from one list or dictionary.
 DEPTH_MAX: Final = 12
@@ -26,19 +29,58 @@ def body_text(body: bytes, size: int = LINE_MAX) -> str:
     if len(body) > BYTES_MAX:
         return f"{visible(body[:size].decode(errors='replace'))} … ({len(body):,} bytes)"
 
-    try:
-        text = body.decode()
-        # Printable text is shown as it is. msgpack data is not printable, except for a few very short values.
-        if text.isprintable():
-            return cut(text, size)
-    except UnicodeDecodeError:
-        text = f"{len(body):,} bytes"
-
-    # Try to unpack the body as msgpack. If that fails, fall back to the text, or to the size of a binary body.
+    # msgpack data is not text, except for a few very short values.
+    if (text := text_of(body)) is not None:
+        return cut(text, size)
     try:
         return cut(value_text(values.unpack(body), indent=None), size)
     except ProtocolError:
-        return cut(text, size)
+        pass
+
+    # The body is text with control characters, or else binary.
+    try:
+        return cut(body.decode(), size)
+    except UnicodeDecodeError:
+        return counted(len(body), "byte")
+
+
+def text_of(body: bytes) -> str | None:
+    """Return a body as text, or None if it is not UTF-8 or has characters that a page cannot show."""
+    try:
+        text = body.decode().replace("\r\n", "\n")
+    except UnicodeDecodeError:
+        return None
+    return text if visible(text) == text else None
+
+
+def is_plain_message(body: bytes, headers: Mapping[str, Any]) -> bool:
+    """Return whether a body was sent as bytes, and not as the packed arguments of a job.
+
+    Jobs from Python have the header FROM. Jobs from other clients may lack it, so their bodies must decide.
+    """
+    if TASK in headers or FROM in headers:
+        return False
+    if "content-type" in headers or len(body) > BYTES_MAX or text_of(body) is not None:
+        return True
+    try:
+        values.unpack(body)
+    except ProtocolError:
+        return True
+    return False
+
+
+def preview(body: bytes, headers: Mapping[str, Any], size: int = LINE_MAX) -> str:
+    """Return a message's body or a job's arguments as text of about `size` characters, without secrets."""
+    if headers.get(TASK) == COMMAND:
+        return body_text(values.pack(mask_environment(COMMAND, value_of(body))), size)
+    is_job = TASK in headers or FROM in headers
+    if is_job and len(body) == 1:  # A packed number below 128 looks like a character.
+        return value_text(value_of(body))
+    return body_text(body, size)
+
+
+def preview_message(message: BaseMessage) -> str:
+    return preview(message.body, message.all_headers)
 
 
 def value_text(value: Any, indent: int | None = 2) -> str:

@@ -61,6 +61,10 @@ class Secret(NamedTuple):
     then: str
 
 
+class Moved(Exception):
+    """Raised by a page whose object is shown by another page. The argument is the path of that page."""
+
+
 type Page = Callable[..., Awaitable[dict[str, Any]]]
 type Action = Callable[..., Awaitable[Done | Secret]]
 
@@ -89,7 +93,10 @@ def page(path: str, template: str) -> Callable[[Page], Page]:
             if STREAM in request.headers.get("accept", ""):
                 headers["X-Accel-Buffering"] = "no"  # Without this header, nginx would buffer the events.
                 return StreamingResponse(_follow(request, render), media_type=STREAM, headers=headers)
-            response = HTMLResponse(await render("layout.html"), headers=headers)
+            try:
+                response = HTMLResponse(await render("layout.html"), headers=headers)
+            except Moved as moved:
+                return RedirectResponse(f"{view.root}{escape_path(str(moved))}", 303)
 
             # Delete the cookie with the last action's result only on a real page load. The script of the previous page
             # may still send a request too.
@@ -113,6 +120,9 @@ async def _follow(request: Request, render: Callable[[str], Awaitable[str]]) -> 
     while True:
         try:
             content = await render("live.html")
+        except Moved:
+            yield _format_event("reload")
+            return
         except PenstockError as error:
             if isinstance(error, (Closed, Unauthenticated)):
                 request.state.caller.is_closed = True

@@ -21,6 +21,7 @@ from ..bodies import BYTES_MAX, json_text, value_text
 from ..copies import commands_for, copy_of, mark_origin, to_client_options
 from ..page import Done, action, page
 from ..view import View
+from .messages import leave_if_message
 
 
 class Step(NamedTuple):
@@ -38,6 +39,7 @@ async def job(view: View, queue: str, offset: int) -> dict[str, Any]:
     """Return the template values for a job's page: its arguments, history and result, and why it is waiting."""
     handle = view.client.job(f"{queue}/{offset}")
     details = await view.client._run(describe_with_cause(queue, offset))
+    await leave_if_message(view, queue, offset, details)
     is_finished = details.status not in UNFINISHED
     # `fetch_once` keeps its answer while the page is open, so refreshes do not ask the broker again.
     result = (

@@ -7,15 +7,13 @@ from typing import Any, Final, NamedTuple
 from starlette.datastructures import FormData
 
 from ....client.jobs.summaries import job_errors
-from ....client.messages.message import BaseMessage
+from ....client.messages.dead_letters import read_letters
 from ....client.overview import AsyncOverview, QueueCounts, make_name_filter
-from ....client.types.job_details import mask_environment, value_of
 from ....client.types.queues import QueueInfo
 from ....common.errors import InvalidArgument
-from ....protocol.headers import COMMAND, TASK
+from ....protocol.headers import TASK
 from ....protocol.queue_options import QUEUE
-from ....protocol.values import pack
-from ..bodies import BYTES_MAX, body_text
+from ..bodies import BYTES_MAX, is_plain_message, preview_message
 from ..charts import chart_of, day_chart
 from ..options import fields_of, parse_changes
 from ..page import Done, action, confirm, page, run_bulk_action
@@ -145,6 +143,7 @@ async def queue(view: View, name: str) -> dict[str, Any]:
         "messages": await _peek_messages(view, name),
         "reasons": await _explain_next_job(view, info),
         "errors": await _get_errors(view, info),
+        "has_dead_messages": await _has_dead_messages(view, info),
     }
 
 
@@ -153,13 +152,18 @@ async def _peek_messages(view: View, name: str) -> list[tuple[int, str, str]]:
     if not view.may("peek", name):
         return []
     messages = await view.client.peek(name, limit=NEXT_MESSAGES, max_bytes=BYTES_MAX)
-    return [(message.offset, str(message.all_headers.get(TASK, "")), _body_of(message)) for message in messages]
+    return [(it.offset, str(it.all_headers.get(TASK, "")), preview_message(it)) for it in messages]
 
 
-def _body_of(message: BaseMessage) -> str:
-    if message.all_headers.get(TASK) == COMMAND:
-        return body_text(pack(mask_environment(COMMAND, value_of(message.body))))
-    return body_text(message.body)
+async def _has_dead_messages(view: View, info: QueueInfo) -> bool:
+    """Return whether the oldest dead letter of a queue is a plain message, as those of a handler are, and no job."""
+    if not info.dead_letters or not view.may("peek", info.name) or not view.client._connection.lists_dead_letters:
+        return False
+    reader = view.client._new_closed_consumer(info.name, "")
+    messages = await view.fetch_once(
+        "letter", lambda: view.client._run(read_letters(reader, None, None, None, 1, None))
+    )
+    return any(is_plain_message(message.body, message.all_headers) for message in messages)
 
 
 class Errors(NamedTuple):

@@ -81,7 +81,14 @@ async def topic(view: View, name: str) -> dict[str, Any]:
         "start": start,
         "messages": messages,
         "size": MESSAGES,
+        "strays": _count_strays(info),
     }
+
+
+def _count_strays(info: TopicInfo) -> int:
+    """Return the number of dead letters that belong to no existing group, or 0 if the broker does not know it."""
+    counts = [group.dead_letters for group in info.groups if group.dead_letters is not None]
+    return info.dead_letters - sum(counts) if len(counts) == len(info.groups) else 0
 
 
 async def _read_messages(view: View, name: str, start: Start) -> list[tuple[int, int, str, str]]:
@@ -135,7 +142,12 @@ async def seek(view: View, form: FormData, name: str, group: str) -> Done:
 
 @action("/topics/{name}/groups/{group}/retry")
 async def retry(view: View, form: FormData, name: str, group: str) -> Done:
-    return Done(f"{counted(await view.client.retry_group(name, group), 'dead letter')} will be redelivered to {group}.")
+    text = f"{counted(await view.client.retry_group(name, group), 'dead letter')} will be redelivered to {group}."
+    if remaining := (await view.client.describe_group(name, group)).dead_letters:
+        text += (
+            f" {counted(remaining, 'is', 'are')} dead now. A dead letter stays if the topic has deleted its message."
+        )
+    return Done(text)
 
 
 @action("/topics/{name}/groups/{group}/delete")
