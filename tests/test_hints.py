@@ -34,6 +34,7 @@ EXEMPT_PHRASES = (
     "write @task(name=", "call message.complete()", "penstock.results() in Python", "save its data frame with",
     'study directory of Executor.local("DIR")', "submit() needs the job's arguments", "give bytes, for example",
     "RowChange(", "a client is not created from an address", "share the ranks by weight",
+    "a task reads its time from",
 )  # fmt: skip
 
 
