@@ -147,7 +147,7 @@ def job_arrays(state: State, args: Args, now_ms: int, payload: PayloadReader, ca
             first = max(lowest, queue.submitters.start_of_run(first - 1))
             state.work += 1
 
-        # Retries have the same submitter as their jobs, but do not belong to the array.
+        # Retries have the same submitter as their jobs, but do not extend the array.
         end = _without_retries(jobs, first, end, work_max + WORK_MAX // 2)
 
         # List the range if it is long enough and the caller may see it. `user` is None if it may see all jobs.
@@ -178,17 +178,25 @@ def _describe_array(jobs: Jobs, first: int, end: int) -> dict[str, Any] | None:
 
 
 def _without_retries(jobs: Jobs, first: int, end: int, work_max: int) -> int:
-    """Return the offset at which the retries of the jobs [first, end) begin within that range, or else `end`.
+    """Return the end of the jobs [first, end) without the retries of these jobs that come last.
 
-    The search stops early once `State.work` reaches `work_max`.
+    Retries that are followed by new jobs stay in the range. Once `State.work` reaches `work_max`, the search stops,
+    and the range ends at the first known retry.
     """
     records = jobs.queue.job_records
-    if records.retried or records.has_reruns:
-        for start, _, record in records.along(first, end):
-            if jobs.state.work >= work_max:
-                break
-            # `again` is (the retry's queue or None for this queue, the distance to the retry). End the range at the
-            # retry.
-            if record is not None and record.again is not None and record.again[0] in (None, jobs.queue.name):
-                end = min(end, max(start + 1, start + record.again[1]))
+    if not (records.retried or records.has_reruns):
+        return end
+
+    retries: list[tuple[int, int]] = []
+    for start, stop, record in records.along(first, end):
+        if jobs.state.work >= work_max:
+            return min([end, *(retry_start for retry_start, _ in retries)])
+        # `again` is (the retry's queue or None for this queue, the distance to the retry).
+        if record is not None and record.again is not None and record.again[0] in (None, jobs.queue.name):
+            distance = max(1, record.again[1])
+            retries.append((start + distance, stop + distance))
+
+    for start, stop in sorted(retries, reverse=True):
+        if start < end <= stop:
+            end = start
     return end

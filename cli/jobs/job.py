@@ -43,7 +43,9 @@ from .table import save_csv, save_parquet, select_jobs
 if TYPE_CHECKING:
     from ...client import Client, JobArray
 
-latest_option = click.option("--latest", is_flag=True, help="For a job that was retried, use its latest retry instead.")
+latest_option = click.option(
+    "--latest", is_flag=True, help="For a job that was retried, use only its latest retry, so that it counts once."
+)
 
 
 @click.group(cls=CommandGroup)

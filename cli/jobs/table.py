@@ -25,8 +25,7 @@ def select_jobs(client: Client, id: str, latest: bool) -> JobArray:
 
     For a queue, warn if some jobs have expired or the user may not read them, and raise NotFound if none are left.
     """
-    from ...client.types.job_ids import array_id, spans_of  # Imported late to keep startup fast.
-    from .rights import describe_reading_limit
+    from .rights import describe_reading_limit  # Imported late to keep startup fast.
 
     # An array id contains a slash, whereas a queue name does not.
     if "/" in id:
@@ -47,11 +46,7 @@ def select_jobs(client: Client, id: str, latest: bool) -> JobArray:
             f"warning: {submitted_count - len(jobs):,} of the queue's jobs are no longer kept, and get no row"
         )
 
-    if not latest:
-        return jobs
-    # A retry is in the queue itself and also replaces its original, so remove the duplicates.
-    unique_offsets = [*dict.fromkeys(jobs.latest()._all_offsets())]
-    return client.job_array(array_id(id, spans_of(unique_offsets)))
+    return jobs.latest() if latest else jobs
 
 
 def save_csv(jobs: JobArray, target: str) -> int:

@@ -31,7 +31,8 @@ class Part(NamedTuple):
     """Consecutive jobs that have the same status. Times are 0 if they are unknown.
 
     If the jobs were retried, `again` is the queue and offset of the first retry, and `status` is "retried".
-    `generation` is 0 for the study's own jobs, 1 for their retries, and so on.
+    `generation` is 0 for the study's own jobs, 1 for their retries, and so on. `stored_status` is the status
+    regardless of retries.
     """
 
     first: int
@@ -44,6 +45,7 @@ class Part(NamedTuple):
     progress: float | None
     attempts: list[Attempt]
     generation: int = 0
+    stored_status: str = ""
 
 
 class Period(NamedTuple):
@@ -116,9 +118,8 @@ def _part_of(row: Sequence[Any], generation: int, saved: Mapping[tuple[int, int]
         Attempt(attempt, owner, attempt_status, Run._make(run), saved.get((first, attempt), 0))
         for attempt, owner, attempt_status, run in attempts
     ]
-    return Part(
-        first, count, RETRIED if again else status, submitted_ms, ended_ms, reason, again, progress, runs, generation
-    )
+    shown_status = RETRIED if again else status
+    return Part(first, count, shown_status, submitted_ms, ended_ms, reason, again, progress, runs, generation, status)
 
 
 def _subtract_spans(spans: Sequence[Span], first: int, end: int) -> list[Span]:

@@ -112,6 +112,7 @@ class Summary:
         self.id = array_id(queue, spans)
         self.counts: Counter[str] = Counter()
         self.retries: list[tuple[int, int, int]] = []  # (first, count, first retry), for the jobs that were retried
+        self.replaced: list[tuple[int, int, str]] = []  # (first, count, stored status), for the same jobs
         self.submitted_ms: float = inf
         self.ended_ms = self.now_ms = 0
         self.began_us: float = inf  # The start of the first run.
@@ -173,6 +174,7 @@ class Summary:
         # `again` is the queue and offset of the retry. A job that was retried in this queue counts through its retry.
         if part.again is not None and part.again[0] == self.queue:
             self.retries.append((part.first, part.count, part.again[1]))
+            self.replaced.append((part.first, part.count, part.stored_status))
         else:
             self.counts[part.status] += part.count
         self.submitted_ms = min(self.submitted_ms, part.submitted_ms or inf)

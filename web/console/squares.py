@@ -74,12 +74,12 @@ def draw_by_duration(jobs: Sequence[Neighbours]) -> Squares:
 
 
 def draw_by_worst(parts: Iterable[Part]) -> Squares:
-    """Draw one square for each block of jobs, showing the worst status in the block."""
+    """Draw one square for each block of jobs, showing the worst status in the block. An empty block stays blank."""
     counts: Counter[str] = Counter()
     runs = []
     for part in parts:
         counts.update(part.counts)
-        runs.append((next(status for status in STATUSES if part.counts.get(status)), 1))
+        runs.append((next((status for status in STATUSES if part.counts.get(status)), RETRIED), 1))
     return _draw_squares(runs, {status: status for status in STATUSES}, counts)
 
 

@@ -6,22 +6,29 @@ Here, a study is a job array: a range of jobs that one client has submitted. A s
 
 import asyncio
 import time
-from collections.abc import Sequence
+from collections import Counter
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from heapq import nlargest
+from itertools import islice
 from typing import Any, Final, NamedTuple
 
 from markupsafe import Markup
 
 from ...client.connection.operations import ask
+from ...client.connection.steps import Steps
+from ...client.jobs.latest import find_links, follow_retries, replace_retried
+from ...client.jobs.summaries import Neighbours
 from ...client.overview import QueueCounts
 from ...client.stats.reading import Period, read_periods
 from ...client.stats.summary import Summary
 from ...client.stats.timeline import Timeline
-from ...client.types.job_ids import Span, array_id, parse_array_id
+from ...client.types.info import JobInfo
+from ...client.types.job_ids import Span, array_id, parse_array_id, spans_of
 from ...common.errors import NotFound, PermissionDenied
 from ...protocol.access import DEAD_SUFFIX
+from ...protocol.job_status import RETRIED, UNFINISHED, JobStatus
 from ...protocol.queue_options import QUEUE
 from ..study_html import study_panels
 from .sampler import FRESH_S
@@ -33,6 +40,7 @@ PAUSE_FACTOR: Final = 10
 FINISHED_PAUSE_FACTOR: Final = 100
 READ_TIMEOUT_S: Final = 2.0  # A page waits this long for the statistics. If they take longer, a refresh shows them.
 QUEUES_MAX: Final = 20  # The most queues in which the overview looks for studies.
+FOLLOWED_MAX: Final = 5_000  # The most jobs of a recent study that are followed to their retries.
 DAY_MS: Final = 86_400_000
 
 
@@ -91,22 +99,9 @@ async def _read_study(view: View, queue: str, spans: Sequence[Span]) -> Study:
 def latest_spans(summary: Summary, spans: Sequence[Span]) -> list[Span]:
     """Return the jobs in `spans` in the same order, with each retried job replaced by its latest retry."""
     # `summary.retries` has (first retried offset, count, offset of the first retry) for each retried range.
-    retry_by_offset = {
-        first + index: retry + index for first, count, retry in summary.retries for index in range(count)
-    }
-    latest: list[Span] = []
-    retries = set(retry_by_offset.values())  # `spans` may include a retry, which is shown in the place of its original.
-
-    for offset in (offset for first, count in spans for offset in range(first, first + count)):
-        if offset in retries:
-            continue
-        # A retry may have been retried too, so follow the chain to its end.
-        while offset in retry_by_offset:
-            offset = retry_by_offset[offset]
-        # Extend the last span by one if it ends right before this offset: it is popped, and appended again with a
-        # larger count. Otherwise start a new span.
-        latest.append((latest[-1][0], latest.pop()[1] + 1) if latest and sum(latest[-1]) == offset else (offset, 1))
-    return latest
+    links = {first + index: retry + index for first, count, retry in summary.retries for index in range(count)}
+    offsets = (offset for first, count in spans for offset in range(first, first + count))
+    return spans_of(replace_retried(offsets, links))
 
 
 class Recent(NamedTuple):
@@ -121,41 +116,100 @@ class Recent(NamedTuple):
     failures: str = ""
 
 
+class _Statuses(NamedTuple):
+    """The statuses of the first jobs of a recent study. `infos` has the jobs that may be retried, and their retries."""
+
+    runs: Sequence[Neighbours]
+    infos: Mapping[int, JobInfo]
+
+
 async def recent_studies(view: View, queues: Sequence[QueueCounts], limit: int) -> list[Recent]:
     """Return the newest studies of the queues that have the most unfinished jobs, or were used most."""
     used_queues = (row for row in queues if row.kind == QUEUE and row.published and not row.name.endswith(DEAD_SUFFIX))
     chosen = nlargest(QUEUES_MAX, used_queues, key=lambda row: (row.ready + row.leased, row.published))
     per_queue = await asyncio.gather(*(_fetch_arrays(view, row.name, limit) for row in chosen))
     newest = nlargest(limit, (array for arrays in per_queue for array in arrays), key=lambda array: array.submitted_ms)
-    return await asyncio.gather(*(_with_failures(view, array) for array in newest))
+    return await _count_jobs(view, newest)
 
 
 async def studies_in(view: View, queue: str, limit: int) -> list[Recent]:
     """Return the newest studies of one queue, as far as the user may see them."""
-    return await asyncio.gather(*(_with_failures(view, array) for array in await _fetch_arrays(view, queue, limit)))
+    return await _count_jobs(view, await _fetch_arrays(view, queue, limit))
 
 
-async def _with_failures(view: View, array: Recent) -> Recent:
-    """Return `array` with its numbers of dead and cancelled jobs in `failures`, or unchanged if they cannot be read.
+async def _count_jobs(view: View, arrays: Sequence[Recent]) -> list[Recent]:
+    """Return the arrays with their failures. A job and its retries count once, in the array of the job."""
+    all_statuses = await asyncio.gather(*(_fetch_statuses(view, array.id) for array in arrays))
+    infos_by_queue: dict[str, dict[int, JobInfo]] = {}
+    for array, statuses in zip(arrays, all_statuses, strict=True):
+        infos_by_queue.setdefault(array.id.rpartition("/")[0], {}).update(statuses.infos)
 
-    This takes only one request, so that a page cannot overload the broker. The request may not cover all jobs.
-    """
-    # A recent study is a single span of offsets.
-    queue, ((first, count),) = parse_array_id(array.id)
+    counted = [
+        _count_latest(array, statuses.runs, infos_by_queue[array.id.rpartition("/")[0]]) if statuses.runs else array
+        for array, statuses in zip(arrays, all_statuses, strict=True)
+    ]
+    return [array for array in counted if array.count]
+
+
+def _count_latest(array: Recent, runs: Sequence[Neighbours], infos: Mapping[int, JobInfo]) -> Recent:
+    """Count an array's jobs by their latest retries. `runs` has the statuses of its first jobs, or of all of them."""
+    queue, ((first, count),) = parse_array_id(array.id)  # A recent study is a single span of offsets.
+    offsets = range(first, first + count)
+    links = find_links(queue, infos.values())
+    retries = set(links.values())
+
+    # Take out the retried jobs and the retries, and put in the latest retry of each job.
+    linked = [offset for offset in retries | links.keys() if offset in offsets]
+    changes = Counter(_status_of(infos[offset]) for offset in replace_retried(linked, links))
+    changes.subtract(_status_of(infos[offset]) for offset in linked)
+    counts = changes.copy()
+    for run in runs:
+        counts[run.status] += run.count
+
+    failures = (JobStatus.DEAD, JobStatus.CANCELLED)
+    text = ", ".join(f"{counts[status]:,} {status}" for status in failures if counts[status] > 0)
+    if (examined := sum(run.count for run in runs)) < count:
+        text = f"{text or 'none dead'} among the first {examined:,}"
+
+    # The range may start with the retries of an older array.
+    start = next((offset for offset in offsets if offset not in retries), first)
+    return array._replace(
+        id=array_id(queue, [(start, offsets.stop - start)]),
+        count=count + changes.total(),
+        unfinished=max(0, array.unfinished + sum(changes[status] for status in UNFINISHED)),
+        failures=text,
+    )
+
+
+def _status_of(info: JobInfo) -> str:
+    """Return a job's status as `job_courses` reports it."""
+    return RETRIED if info.status == JobStatus.DEAD and info.retried_as else info.status
+
+
+async def _fetch_statuses(view: View, id: str) -> _Statuses:
+    """Return the statuses of a recent study, which are empty if they cannot be read."""
     with suppress(NotFound, PermissionDenied):
-        make_request = partial(ask, "job_ranges", queue=queue, offset=first, count=count)
-        body = await view.sampler.fetch_cached(("failures", array.id), lambda: view.client._run(make_request()))
-        # Each range in the reply is [first, count, status, ...].
-        counts = {
-            status: sum(job_range[1] for job_range in body["ranges"] if job_range[2] == status)
-            for status in ("dead", "cancelled")
-        }
-        text = ", ".join(f"{number:,} {status}" for status, number in counts.items() if number)
-        examined = body["next"] - first  # `next` is the offset at which the broker stopped.
-        if examined < count:
-            text = f"{text or 'none dead'} among the first {examined:,}"
-        return array._replace(failures=text)
-    return array
+        return await view.sampler.fetch_cached(("failures", id), lambda: view.client._run(_read_statuses(id)))
+    return _Statuses((), {})
+
+
+def _read_statuses(id: str) -> Steps[_Statuses]:
+    """Read the statuses of as many jobs as a few requests cover, so that a page cannot overload the broker."""
+    queue, ((first, count),) = parse_array_id(id)
+    courses = yield from ask("job_courses", queue=queue, offset=first, count=count)
+    runs = [*map(Neighbours._make, courses["courses"])]
+
+    # A job that is done or cancelled keeps its status when it is retried.
+    has_reruns = (yield from ask("job_status", queue=queue, offsets=[])).get("has_reruns")
+    statuses = (RETRIED, JobStatus.DONE, JobStatus.CANCELLED) if has_reruns else (RETRIED,)
+    candidates = (
+        offset for run in runs if run.status in statuses for offset in range(run.first, run.first + run.count)
+    )
+    infos = yield from follow_retries(queue, islice(candidates, FOLLOWED_MAX))
+
+    if (end := next(candidates, None)) is not None:
+        runs = [run._replace(count=min(run.count, end - run.first)) for run in runs if run.first < end]
+    return _Statuses(runs, infos)
 
 
 async def _fetch_arrays(view: View, queue: str, limit: int) -> list[Recent]:
