@@ -207,9 +207,11 @@ def test_selected_jobs_are_retried_and_all_that_match_cancelled(web: TestClient,
     with client.consumer("batch", prefetch=0) as consumer:
         for message in consumer.receive_many(3, timeout=60):
             message.reject("bad")
-    web.post("/jobs", data={"queue": "batch", "do": "retry", "offset": ["0", "2"]}, headers=SAME_SITE)
+    confirmed = {"queue": "batch", "confirmed": "1"}
+    web.post("/jobs", data=confirmed | {"do": "retry", "offset": ["0", "2"]}, headers=SAME_SITE)
     assert client.count_jobs("batch")["dead"] == 1
-    web.post("/jobs", data={"queue": "batch", "do": "cancel", "all": "1", "status": "queued"}, headers=SAME_SITE)
+    all_queued = {"all": "1", "status": "queued", "end": "2502", "total": "2499"}
+    web.post("/jobs", data=confirmed | all_queued | {"do": "cancel"}, headers=SAME_SITE)
     wait_until(lambda: client.count_jobs("batch")["cancelled"] == 2_499, "all were cancelled")
 
 
@@ -342,7 +344,7 @@ def test_the_dead_jobs_of_an_array_are_retried_and_others_cancelled(
     client.submit_many("again", [{}] * 9)
     die(client, "again", 3, "dark")
     path = "/jobs/again/1-6"
-    answer = web.post(f"{path}/retry", headers=SAME_SITE | {"Referer": f"http://testserver{path}"})
+    answer = web.post(f"{path}/retry", params={"back": path}, data={"confirmed": "1"}, headers=SAME_SITE)
     assert (answer.headers["location"], "/jobs/again/9-10" in unquote(answer.headers["set-cookie"])) == (path, True)
     web.post(f"{path}/cancel", headers=SAME_SITE)
     web.post(f"{path}/cancel", data={"confirm": "again/1-6"}, headers=SAME_SITE)

@@ -5,6 +5,7 @@ opens it, and again periodically while it stays open: the same URL also serves a
 `static/console.js` gets the new content.
 
 An action is a function that changes something. It responds with a redirect to a page, which shows the result once.
+An action on many jobs first responds with a question, whose button sends the same form again.
 """
 
 import json
@@ -34,6 +35,7 @@ RESULT_COOKIE: Final = "penstock-note"
 # usually takes 8 of the cookie's 4,096 bytes.
 RESULT_TEXT_MAX: Final = 480
 UNKNOWN_OUTCOME: Final = "The broker did not answer, so check whether this was done before you send it again: "
+CONFIRMED: Final = "confirmed"  # The form field that the button of a question adds.
 
 router = APIRouter(default_response_class=HTMLResponse)
 _samplers: WeakKeyDictionary[Caller, Sampler] = WeakKeyDictionary()
@@ -65,8 +67,17 @@ class Moved(Exception):
     """Raised by a page whose object is shown by another page. The argument is the path of that page."""
 
 
+class Question(NamedTuple):
+    """What an action asks before it changes anything. Its button sends the form again, with `fields` added."""
+
+    title: str
+    text: str
+    button: str
+    fields: Mapping[str, int] = {}
+
+
 type Page = Callable[..., Awaitable[dict[str, Any]]]
-type Action = Callable[..., Awaitable[Done | Secret]]
+type Action = Callable[..., Awaitable[Done | Secret | Question]]
 
 
 def page(path: str, template: str) -> Callable[[Page], Page]:
@@ -151,7 +162,7 @@ def action(path: str) -> Callable[[Action], Action]:
         async def act(request: Request) -> Response:
             """Run the action, and redirect to the next page with the result or the error in a cookie.
 
-            A `Secret` is rendered directly instead, so that it is never stored.
+            A `Secret` is rendered directly instead, so that it is never stored. So is a `Question`.
             """
             view = await view_of(request)
             next_path = get_referer_path(request)
@@ -159,6 +170,8 @@ def action(path: str) -> Callable[[Action], Action]:
                 async with request.form() as form:
                     with spell_choices(*RETRY_BUTTONS):
                         result = await function(view, form, **request.path_params)
+                if isinstance(result, Question):
+                    return _render_question(request, result, form, f"{view.root}{escape_path(next_path)}")
                 if isinstance(result, Secret):
                     return templates.TemplateResponse(request, "secret.html", result._asdict())
                 message = {"text": result.text, "link": result.link}
@@ -178,6 +191,16 @@ def action(path: str) -> Callable[[Action], Action]:
     return register
 
 
+def _render_question(request: Request, question: Question, form: FormData, back: str) -> Response:
+    fields = [*form.multi_items(), *question.fields.items(), (CONFIRMED, 1)]
+    return templates.TemplateResponse(request, "question.html", {"question": question, "fields": fields, "back": back})
+
+
+def is_confirmed(form: FormData) -> bool:
+    """Return whether the user has sent this form with the button of a `Question`."""
+    return CONFIRMED in form
+
+
 async def run_bulk_action(view: View, work: Work) -> Done:
     """Return the result of a bulk action if it finishes quickly, or raise PenstockError if it fails quickly.
 
@@ -187,8 +210,9 @@ async def run_bulk_action(view: View, work: Work) -> Done:
         view.sampler.works.append(work)
         return Done(f"{work.title}: this continues in the background.")
     if work.error:
-        raise PenstockError(f"{work.title}: {work.error}", f"{counted(work.done, 'was', 'were')} done before the error")
-    return Done(f"{work.title}: {work.done:,} done.")
+        hint = f"{counted(work.done, 'was', 'were')} {work.outcome} before the error"
+        raise PenstockError(f"{work.title}: {work.error}", hint)
+    return Done(f"{work.title}: {work.done:,} {work.outcome}.")
 
 
 def confirm(form: FormData, name: str) -> None:
@@ -234,7 +258,8 @@ def get_referer_path(request: Request) -> str:
     The host in the Referer header is ignored, so the result never leads to another site.
     """
     try:
-        url = urlsplit(request.headers.get("referer", ""))
+        # A question has no address of its own, so its form names the page before it in `back`.
+        url = urlsplit(request.query_params.get("back") or request.headers.get("referer", ""))
     except ValueError:  # The Referer is not a valid URL.
         return "/"
     path = url.path.removeprefix(request.scope.get("root_path", ""))

@@ -20,12 +20,16 @@ class Work:
     """A bulk action that runs in the background.
 
     `batches` performs the action and yields the number of items in each batch. `total` is the overall number, if known.
+    `outcome` says what has happened to an item, such as "submitted".
     """
 
-    def __init__(self, title: str, batches: AsyncIterator[int], total: int | None = None) -> None:
+    def __init__(
+        self, title: str, batches: AsyncIterator[int], total: int | None = None, outcome: str = "done"
+    ) -> None:
         self.id = next(_numbers)
         self.title = title
         self.total = total
+        self.outcome = outcome
         self.done = 0
         self.error = ""
         self.ended_at: float | None = None

@@ -21,7 +21,7 @@ from ....client.jobs.array_reading import count_by_status, fetch_ranges
 from ....client.jobs.dropped_results import explain_dropped
 from ....client.jobs.job_table import APPENDED, columns_of
 from ....client.jobs.keeping import describe_missing_results
-from ....client.jobs.summaries import BLOCK, Neighbours, job_parts, job_status_runs
+from ....client.jobs.summaries import BLOCK, Neighbours, Part, job_parts, job_status_runs
 from ....client.types.job_ids import Span, array_id, merge_spans, parse_array_id, parse_id
 from ....client.types.job_search import JobRow
 from ....common.errors import NotFound
@@ -29,12 +29,12 @@ from ....common.spreadsheets.csv_writer import Spreadsheet
 from ....common.suggestions import adapt_suggested_commands
 from ....protocol.job_status import RETRIED, UNFINISHED, JobStatus
 from ....protocol.queue_options import QUEUE
-from ..page import Done, action, confirm, page, router, run_bulk_action, view_of
+from ..page import Done, Question, action, confirm, is_confirmed, page, router, run_bulk_action, view_of
 from ..squares import Squares, draw_by_duration, draw_by_status, draw_by_worst
 from ..studies import Study, latest_spans, study_of
 from ..view import View
 from ..works import Work
-from .jobs import ROWS, Row, row_of
+from .jobs import ROWS, Row, ask_about_array, row_of
 
 SQUARES_MAX: Final = 10_000  # With more jobs than this, each square represents BLOCK or more consecutive jobs.
 # The longest link and the longest file name, in characters.
@@ -48,7 +48,7 @@ class _Grid(NamedTuple):
 
     squares: Squares
     spans: Sequence[Span]  # The jobs that are drawn, which may include retries.
-    total: int  # The size of the array.
+    total: int  # The number of jobs, in which a job and its retries count once.
     counts: Counter[str]  # The number of drawn jobs with each status.
     jobs_per_square: int = 1
     dead_rows: Sequence[Row] = ()
@@ -167,9 +167,23 @@ async def _draw_blocks(view: View, queue: str, spans: Sequence[Span], study: Stu
         summary for span in spans for summary in await view.client._run(job_parts(queue, span, jobs_per_square))
     ]
 
+    if study is not None:
+        _remove_replaced(summaries, study.summary.replaced)
+
     squares = draw_by_worst(summaries)
     counts = sum((Counter(summary.counts) for summary in summaries), Counter[str]())
-    return _Grid(squares, spans, total, counts, jobs_per_square=jobs_per_square)
+    return _Grid(squares, spans, counts.total(), counts, jobs_per_square=jobs_per_square)
+
+
+def _remove_replaced(parts: Sequence[Part], replaced: Iterable[tuple[int, int, str]]) -> None:
+    """Take the retried jobs out of the counts of `parts`, which are in offset order. Their retries count instead."""
+    for first, count, stored_status in replaced:
+        status = RETRIED if stored_status == JobStatus.DEAD else stored_status
+        start = bisect_right(parts, first, key=lambda part: part.first) - 1
+        stop = bisect_right(parts, first + count - 1, key=lambda part: part.first)
+        for part in parts[start:stop]:
+            overlap = min(first + count, part.first + part.count) - max(first, part.first)
+            part.counts[status] = max(0, part.counts.get(status, 0) - overlap)
 
 
 def _order_by_spans(jobs: Sequence[Neighbours], spans: Sequence[Span]) -> list[Neighbours]:
@@ -287,9 +301,12 @@ router.add_route("/jobs/{queue}/{parts}/table.csv", save, methods=["GET"])
 
 
 @action("/jobs/{queue}/{parts}/retry")
-async def retry(view: View, form: FormData, queue: str, parts: str) -> Done:
-    """Retry the array's dead jobs. If that finishes quickly, the result links to the new jobs."""
+async def retry(view: View, form: FormData, queue: str, parts: str) -> Done | Question:
+    """Ask, and then retry the array's dead jobs. If that finishes quickly, the result links to the new jobs."""
     id = f"{queue}/{parts}"
+    if not is_confirmed(form) and (question := await ask_about_array(view, "retry", id)):
+        return question
+
     links: list[str] = []  # Receives the link to the new jobs once `work` has created them.
 
     async def work() -> AsyncIterator[int]:
@@ -297,7 +314,7 @@ async def retry(view: View, form: FormData, queue: str, parts: str) -> Done:
         links.append(f"/jobs/{new_jobs.id}")
         yield len(new_jobs)
 
-    done = await run_bulk_action(view, Work(f"Retry the dead jobs of {id}", work()))
+    done = await run_bulk_action(view, Work(f"Retry the dead jobs of {id}", work(), outcome="submitted"))
     return done._replace(link=links[0]) if links and len(links[0]) < LINK_MAX else done
 
 
@@ -310,4 +327,4 @@ async def cancel(view: View, form: FormData, queue: str, parts: str) -> Done:
         for span in _split_into_blocks(merge_spans(parse_array_id((await view.client.job_array(id).latest()).id)[1])):
             yield await view.client.job_array(array_id(queue, [span])).cancel()
 
-    return await run_bulk_action(view, Work(f"Cancel the jobs of {id}", work()))
+    return await run_bulk_action(view, Work(f"Cancel the jobs of {id}", work(), outcome="cancelled"))

@@ -1,7 +1,8 @@
 """The console page that searches a queue's jobs, and retries or cancels them in bulk."""
 
 import time
-from collections.abc import AsyncIterator, Collection, Mapping, Sequence
+from collections import Counter
+from collections.abc import AsyncIterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple, cast
 
 from fastapi import Request
@@ -20,8 +21,8 @@ from ....protocol.queue_options import QUEUE
 from ...plain import convert_top_level, json_text
 from ...workers import run_conversion
 from ..bodies import LINE_MAX, value_text
-from ..page import Done, action, page, router, run_bulk_action, view_of
-from ..templates import cut
+from ..page import Done, Question, action, is_confirmed, page, router, run_bulk_action, view_of
+from ..templates import counted, cut
 from ..view import View
 from ..works import Work
 
@@ -41,8 +42,12 @@ PERIODS: Final[Mapping[str, str]] = {
 # keeping its position.
 TRANSIENT_STATUSES: Final = UNFINISHED - {JobStatus.QUEUED}
 ACTIONS: Final[Mapping[str, str]] = {"retry": "Retry jobs of", "cancel": "Cancel jobs of"}
-# The job statuses that each action applies to.
-ACTION_STATUSES: Final[Mapping[str, Collection[str]]] = {"retry": (JobStatus.DEAD,), "cancel": UNFINISHED}
+OUTCOMES: Final[Mapping[str, str]] = {"retry": "submitted", "cancel": "cancelled"}
+# The searches that find the jobs of each action. A retry takes a cancelled job only if its parent has failed.
+TARGETS: Final[Mapping[str, Sequence[str]]] = {
+    "retry": (JobStatus.DEAD, JobStatus.CANCELLED),
+    "cancel": ("unfinished",),
+}
 
 
 class Matches(NamedTuple):
@@ -93,7 +98,7 @@ async def jobs(view: View) -> dict[str, Any]:
         "matches": await _count_matches(view, queue, statuses) if job_page.next is not None else None,
         "statuses": {str(status): statuses[status] for status in SEARCHED if statuses.get(status)},
         "total": sum(statuses.values()),
-        "actions": [verb for verb, allowed in ACTION_STATUSES.items() if view.arg("status") in ("", *allowed)],
+        "actions": [verb for verb, targets in TARGETS.items() if view.arg("status") in ("", *SEARCHED[targets[0]])],
         "found": job_page,
         "rows": [row_of(job, now) for job in job_page.jobs],
         # The number of jobs that have been submitted since the page was opened.
@@ -170,26 +175,99 @@ def row_of(job: JobRow, now: float) -> Row:
 
 
 @action("/jobs")
-async def act_on_many(view: View, form: FormData) -> Done:
-    """Retry or cancel the selected jobs, or all jobs that match the filters."""
+async def act_on_many(view: View, form: FormData) -> Done | Question:
+    """Retry or cancel the selected jobs, or all jobs that match the filters. For several jobs, ask first."""
     verb = str(form.get("do", ""))
     queue = str(form.get("queue", ""))
     if verb not in ACTIONS:
-        raise InvalidArgument(f"{verb!r} is not a valid action", "use the buttons of the page")
+        raise InvalidArgument("nothing was done", "select jobs, and then press Retry or Cancel")
+    if form.get("all"):
+        return await _act_on_all(view, form, verb, queue)
 
     offsets = [str(offset) for offset in form.getlist("offset")]
-    if form.get("all"):
-        job_filter = parse_filter({name: str(value) for name, value in form.items()})
-        total = str(form.get("total", ""))  # The number of matching jobs that the page displayed, for showing progress.
-        work = Work(
-            f"{ACTIONS[verb]} {queue}", _act_on_matches(view, verb, queue, job_filter), int(total) if total else None
-        )
-        return await run_bulk_action(view, work)
-
     if not offsets:
         raise InvalidArgument("no job is selected", "select some first")
-    count = await _act_on_jobs(view, verb, f"{queue}/{','.join(offsets)}")
-    return Done(f"{count:,} of {len(offsets):,} jobs were {'submitted again' if verb == 'retry' else 'cancelled'}.")
+    ids = f"{queue}/{','.join(offsets)}"
+    if not is_confirmed(form) and (question := await ask_about_array(view, verb, ids)):
+        return question
+
+    count = await _act_on_jobs(view, verb, ids)
+    return Done(f"{ACTIONS[verb]} {queue}: {count:,} {OUTCOMES[verb]}.")
+
+
+async def _act_on_all(view: View, form: FormData, verb: str, queue: str) -> Done | Question:
+    """Ask about all jobs that match the filters, and then act on them. Jobs that are newer than the question stay."""
+    job_filter = parse_filter({name: str(value) for name, value in form.items()})
+    if is_confirmed(form):
+        end = _read_number(form, "end")
+        total = _read_number(form, "total")
+    else:
+        end = (await view.client.describe(queue)).next
+        counts, is_complete = await _count_targets(view, verb, queue, job_filter, end)
+        total = counts[TARGETS[verb][0]]
+        if question := _make_question(verb, queue, counts, is_complete):
+            return question._replace(fields={"end": end, "total": total if is_complete else 0})
+
+    batches = _act_on_matches(view, verb, queue, job_filter, end)
+    return await run_bulk_action(view, Work(f"{ACTIONS[verb]} {queue}", batches, total, OUTCOMES[verb]))
+
+
+def _read_number(form: FormData, name: str) -> int:
+    try:
+        return int(str(form.get(name)))
+    except ValueError as error:
+        raise InvalidArgument(f"the field {name} is not a number", "use the buttons of the page") from error
+
+
+async def _count_targets(
+    view: View, verb: str, queue: str, job_filter: JobFilter, end: int
+) -> tuple[Counter[str], bool]:
+    """Count the matching jobs below `end` for each of an action's TARGETS, and tell whether all were counted."""
+    counts = Counter[str]()
+    is_complete = True
+    chosen_status = job_filter.get("status") or ""
+    for target in TARGETS[verb]:
+        if not SEARCHED[target] & SEARCHED.get(chosen_status or target, frozenset()):
+            continue
+        target_filter: JobFilter = {
+            **job_filter,
+            "status": chosen_status if chosen_status in SEARCHED[target] else target,
+        }
+        after: int | None = end
+        for _ in range(MATCH_REQUESTS_MAX):
+            count, after = await view.client._run(count_matches(queue, target_filter, after))
+            counts[target] += count
+            if after is None:
+                break
+        is_complete &= after is None
+    return counts, is_complete
+
+
+async def ask_about_array(view: View, verb: str, id: str) -> Question | None:
+    """Return the question before an action on a job array, or None if the action affects at most one job."""
+    jobs = view.client.job_array(id)
+    if verb == "retry":
+        jobs = await jobs.latest()
+    statuses = await jobs.statuses()
+    counts = {target: sum(statuses.get(status, 0) for status in SEARCHED[target]) for target in TARGETS[verb]}
+    return _make_question(verb, jobs.queue, Counter(counts))
+
+
+def _make_question(verb: str, queue: str, counts: Counter[str], is_complete: bool = True) -> Question | None:
+    """Return the question for an action with these `counts` of its TARGETS, or None for at most one job."""
+    if is_complete and counts.total() <= 1:
+        return None
+
+    target = TARGETS[verb][0]
+    jobs = counted(counts[target], f"{target} job")
+    label = f"{verb.capitalize()} {jobs if is_complete else f'at least {jobs}'}"
+    if verb == "cancel":
+        text = "A job that is running is cancelled too, and its result is refused."
+    else:
+        text = "Each of them is submitted again as a new job."
+    if cancelled := counts[JobStatus.CANCELLED]:
+        text += f" So are the cancelled jobs whose parents have failed, up to {cancelled:,}, and these parents."
+    return Question(f"{label} of {queue}?", text, label)
 
 
 async def _act_on_jobs(view: View, verb: str, ids: str) -> int:
@@ -197,20 +275,18 @@ async def _act_on_jobs(view: View, verb: str, ids: str) -> int:
     return len(await job_array.retry()) if verb == "retry" else await job_array.cancel()
 
 
-async def _act_on_matches(view: View, verb: str, queue: str, job_filter: JobFilter) -> AsyncIterator[int]:
-    """Apply an action to all matching jobs in batches, newest first.
-
-    Jobs submitted in the meantime are not affected.
-    """
-    async for job_page in _fetch_pages(view, queue, job_filter):
-        yield await _act_on_jobs(view, verb, job_page.id) if job_page.jobs else 0
+async def _act_on_matches(view: View, verb: str, queue: str, job_filter: JobFilter, end: int) -> AsyncIterator[int]:
+    """Apply an action to all matching jobs below the offset `end` in batches, newest first."""
+    async for job_page in _fetch_pages(view, queue, job_filter, after=end):
+        # A retried job is left out, because its retry gets its own turn if it matches.
+        jobs = JobPage(tuple(job for job in job_page.jobs if not job.retried_as), None, None)
+        yield await _act_on_jobs(view, verb, jobs.id) if jobs.jobs else 0
 
 
 async def _fetch_pages(
-    view: View, queue: str, job_filter: JobFilter, arguments: bool = False
+    view: View, queue: str, job_filter: JobFilter, arguments: bool = False, after: int | None = None
 ) -> AsyncIterator[JobPage]:
-    """Yield the pages of the queue's jobs that match the filter, newest first. `arguments` includes their arguments."""
-    after: int | None = None
+    """Yield the pages of the matching jobs below the offset `after`, newest first. `arguments` adds their arguments."""
     while True:
         job_page = await view.client.search_jobs(queue, limit=ITEMS_MAX, after=after, arguments=arguments, **job_filter)
         yield job_page
