@@ -266,7 +266,8 @@ def _make_question(verb: str, queue: str, counts: Counter[str], is_complete: boo
     else:
         text = "Each of them is submitted again as a new job."
     if cancelled := counts[JobStatus.CANCELLED]:
-        text += f" So are the cancelled jobs whose parents have failed, up to {cancelled:,}, and these parents."
+        text += f" The selection also has {counted(cancelled, 'cancelled job')}."
+        text += " A job that was cancelled because a parent failed runs again too, after that parent."
     return Question(f"{label} of {queue}?", text, label)
 
 
