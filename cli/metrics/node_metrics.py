@@ -125,7 +125,7 @@ def _add_pools(families: Families, node_labels: Labels, pools: Sequence[PoolInfo
             families.add("pool_ranks", ranks, "Ranks of a pool, by whether they have jobs.", {**labels, "state": state})
         for outcome, jobs in (("done", pool.done), ("failed", pool.failed)):
             families.add(
-                "pool_jobs_total", jobs, "Jobs done, and attempts that failed.", {**labels, "outcome": outcome}
+                "pool_jobs_total", jobs, "Jobs and messages done, and failed attempts.", {**labels, "outcome": outcome}
             )
         families.add(
             "pool_busy_seconds_total", pool.busy_ms / 1000, "How long its ranks had jobs, all together.", labels

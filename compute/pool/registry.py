@@ -50,7 +50,8 @@ class PoolState:
     """The state of a pool.
 
     - `ranks_min` is the number of ranks that the pool's tasks need.
-    - `taken`, `done`, `failed` (attempts), `returned` and `cancelled` count jobs since the pool started.
+    - `taken`, `done`, `failed` (attempts), `returned` and `cancelled` count jobs since the pool started. `done` and
+      `failed` also count the messages of the handlers.
     - `restarts` counts replaced worker processes plus restarts of the MPI ranks.
     - `in_hand` is the number of jobs that the pool holds, and `busy` is the number of ranks that have jobs.
     - `busy_ms` is the total time that all ranks have been busy, up to `busy_until_ms`.
