@@ -30,7 +30,7 @@ from .dependencies import CANCEL, check_parents, wait_for_parents
 from .endings import check_room, drop_oldest, make_room
 from .job_arrays import keep_batches_as_arrays
 from .measure import sizes_in
-from .scheduled_batches import split_scheduled
+from .scheduled_batches import record_backfill, split_scheduled
 from .task_options import with_priority
 
 RECHECK_MS = 60_000  # How long to wait before checking a deduplication id again if its job has not finished.
@@ -87,7 +87,9 @@ def append(
         check_room(queue, command.count, command.size, may_exceed=True)  # Refuse the batch before any job is added.
         for index, (job, due_headers) in enumerate(jobs):
             job_headers = {**(due_headers or {}), **(headers or {})} or None
-            add(state, entry, queue, job, bodies._replace(start=index), job_headers, submitter)
+            offset = add(state, entry, queue, job, bodies._replace(start=index), job_headers, submitter)
+            if due_headers:
+                record_backfill(state, due_headers, queue.id, offset)
     else:
         first = add(state, entry, queue, command, bodies, headers, submitter)
     if command.properties is not None and "array" in command.properties:

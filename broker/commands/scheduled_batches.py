@@ -14,6 +14,7 @@ from ...protocol.version import KEEPING_PROTOCOL
 from ...protocol.wire import unpack_payload
 from ..queues.submitters import NAME_MAX, Submitter, name_of, user_of
 from ..state.access import NODE_USER
+from ..state.schedules import Run
 from ..state.state import State
 
 Job = tuple[cmd.AppendMessages, dict[str, Any] | None]  # A batch of one job, and the headers that the broker adds.
@@ -34,6 +35,12 @@ def split_scheduled(state: State, entry: Entry, batch: cmd.AppendMessages, submi
         return []
     state.work += batch.count
     return [(_select_job(batch, index), headers) for index, headers in enumerate(added_headers)]
+
+
+def record_backfill(state: State, headers: dict[str, Any], queue_id: int, offset: int) -> None:
+    """Make a job from `split_scheduled` the schedule's run for its due time."""
+    run = Run(headers[DUE], state.stamp_ms, queue_id, offset)
+    state.schedules.by_name[headers[SCHEDULE]].record_run(run, replaces=True)
 
 
 def _derive_headers(

@@ -58,6 +58,7 @@ def add(state: State, entry: Entry, command: cmd.AddSchedule) -> Body:
     schedule.rights = rights
     if state.protocol >= KEEPING_PROTOCOL:
         schedule.finished = FinishedTimes() if replaced is None else replaced.finished
+        schedule.recent = [] if replaced is None else replaced.recent
     if replaced is not None and state.protocol >= LONG_LIFE_PROTOCOL:
         # Keep a user's pause, but not the broker's, which has a reason. The change may have fixed that reason.
         schedule.paused = replaced.paused and not replaced.reason
@@ -222,6 +223,8 @@ def _make_job(state: State, entry: Entry, schedule: Schedule, due_ms: int) -> Bo
     submitter = submitter_of(SUBMITTER_PREFIX + schedule.name, schedule.user, schedule.rights)
     offset = publish.append(state, entry, schedule.job, schedule.entry_index, headers, submitter)["offset"]
     schedule.fired += 1
-    schedule.last = Run(due_ms, state.stamp_ms, state.queue(schedule.queue).id, offset)
+    new_run = Run(due_ms, state.stamp_ms, state.queue(schedule.queue).id, offset)
+    schedule.record_run(new_run)
+    schedule.last = new_run
     state.emit("schedule.fired", schedule.queue, offset, 1, schedule=schedule.name, due_ms=due_ms)
     return publish.with_incarnation({"queue": schedule.queue, "offset": offset}, state.queue(schedule.queue))

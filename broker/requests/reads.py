@@ -33,6 +33,7 @@ from .job_codes import job_codes, pool_code
 from .payload_reader import PayloadReader, ReadResult, build_delivery, list_omitted
 from .permissions import only_visible_user
 from .proposals import Args, start_of
+from .schedule_runs import ScheduleRuns
 from .scheduled_jobs import find_former_queue, may_have_acked_jobs
 
 
@@ -99,7 +100,12 @@ def list_schedules(state: State, args: Args, now_ms: int, payload: PayloadReader
         for name, schedule in state.schedules.by_name.items()
         if name > args["after"] and (caller is None or SEE in caller.on(schedule.queue))
     )
-    items = [state.schedules.by_name[name].info(state.clock, state.access) for name in names[: args["limit"]]]
+    runs = ScheduleRuns(state, now_ms, caller)
+    schedules = [state.schedules.by_name[name] for name in names[: args["limit"]]]
+    items = [
+        schedule.info(state.clock, state.access) | {"last_status": runs.find_last_status(schedule)}
+        for schedule in schedules
+    ]
     return ReadResult({"items": items, "more": len(items) < len(names)})
 
 
@@ -121,7 +127,10 @@ def describe_schedule(
     former_queue = find_former_queue(state, schedule)
     if former_queue is not None and (caller is None or SEE in caller.on(former_queue)):
         gap_fields["former_queue"] = former_queue
-    return ReadResult(schedule.info(state.clock, state.access) | gap_fields, job)
+
+    runs = ScheduleRuns(state, now_ms, caller)
+    run_fields = {"last_status": runs.find_last_status(schedule), "runs": runs.describe_recent(schedule)}
+    return ReadResult(schedule.info(state.clock, state.access) | gap_fields | run_fields, job)
 
 
 def peek(state: State, args: Args, now_ms: int, payload: PayloadReader, caller: Caller | None) -> ReadResult:

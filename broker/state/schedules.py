@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable
 from heapq import heapify, heappop, heappush
+from operator import attrgetter
 from typing import Any, NamedTuple
 
 from ...peers.commands import AppendMessages
@@ -13,6 +14,7 @@ from .access import AccessTable
 
 NEVER_MS = 2**53
 STOPPED_LISTED_MAX = 100  # The most paused schedules that one reply lists.
+RECENT_MAX = 10  # A schedule remembers the jobs of this many due times.
 STEPS_MAX = 50  # An interval schedule remembers its earlier due times across this many changes of the wall clock.
 STALE_MAX = 1_000  # The heap of due times is rebuilt when its stale entries outnumber the schedules by this many.
 
@@ -50,6 +52,7 @@ class Schedule:
     - `past_due_ms` holds an interval's last due times before each clock change.
     - `former` is the last job of a replaced schedule that had another queue. It stands in for `last` to avoid overlaps.
     - `finished` has the due times for which a job has succeeded. It is None before protocol 8.
+    - `recent` has the jobs of the latest due times, in the order of these times. It is empty before protocol 8.
     """
 
     __slots__ = (
@@ -68,6 +71,7 @@ class Schedule:
         "past_due_ms",
         "paused",
         "reason",
+        "recent",
         "rights",
         "skipped",
         "timing",
@@ -92,6 +96,7 @@ class Schedule:
         self.skipped = 0  # The number of due times at which no job was created.
         self.last: Run | None = None  # The most recent job.
         self.former: Run | None = None
+        self.recent: list[Run] = []
         self.finished: FinishedTimes | None = None
         self.past_due_ms: list[int] = []
         # The id of the user who owns the schedule and its jobs. This user must have the right to push to the queue.
@@ -102,6 +107,20 @@ class Schedule:
     def queue(self) -> str:
         """The name of the queue that the schedule's jobs go to."""
         return self.job.queue
+
+    def record_run(self, run: Run, replaces: bool = False) -> None:
+        """Add a job to `recent`. If `replaces` is true, the job takes the place of earlier jobs with its due time."""
+        if self.finished is None:  # Nodes from before protocol 8 could not store the jobs.
+            return
+        others = [other for other in self.list_runs() if not (replaces and other.due_ms == run.due_ms)]
+        self.recent = sorted([*others, run], key=attrgetter("due_ms"))[-RECENT_MAX:]
+
+    def list_runs(self) -> list[Run]:
+        """Return `recent`, with the last job in front if its due time is missing, as after an upgrade."""
+        last = self.last
+        if last is None or any(run.due_ms == last.due_ms for run in self.recent):
+            return self.recent
+        return [last, *self.recent]
 
     def list_past_due_times(self) -> list[int]:
         """Return this interval schedule's last due time before each change of the wall clock, including one now.
@@ -116,7 +135,7 @@ class Schedule:
     def pack(self) -> list[Any]:
         """Return all fields, for a checkpoint or a digest."""
         finished = self.finished and self.finished.pack()
-        optional_fields = [self.user, self.past_due_ms, self.former, finished, self.rights]
+        optional_fields = [self.user, self.past_due_ms, self.former, finished, self.rights, self.recent]
         # The stored format omits unused trailing fields.
         while optional_fields and not optional_fields[-1]:
             optional_fields.pop()
@@ -159,6 +178,7 @@ class Schedule:
         schedule.former = Run(*optional_fields[2]) if optional_fields[2:] and optional_fields[2] else None
         schedule.finished = FinishedTimes(**optional_fields[3]) if optional_fields[3:] else None
         schedule.rights = optional_fields[4] if optional_fields[4:] else ""
+        schedule.recent = [Run(*run) for run in optional_fields[5]] if optional_fields[5:] else []
         schedule.last = None if last is None else Run(*last)
         return schedule
 

@@ -15,6 +15,7 @@ from penstock.broker.node.checkpoint import Writes
 from penstock.broker.node.turn_context import Limits
 from penstock.broker.requests import schedule_runner
 from penstock.broker.requests.cron import Calendar
+from penstock.broker.requests.schedule_runs import ScheduleRuns
 from penstock.broker.state import schedules
 from penstock.broker.state.schedules import Timing
 from penstock.common.errors import InvalidArgument
@@ -481,3 +482,20 @@ def test_cancelling_a_scheduled_job_can_be_repeated_with_its_key(world: World, a
     repeated = ana.do("job_cancel", queue="jobs", offset=0, once="key").ok
     assert repeated["repeated"]
     assert "differs" not in repeated
+
+
+def test_listing_runs_costs_the_same_beside_many_other_jobs(world: World, ana: Client) -> None:
+    def measure() -> int:
+        state = world.node.context.state
+        before = state.work
+        runs = ScheduleRuns(state, world.now_ms, None).describe_recent(state.schedules.by_name["s"])
+        assert [run["offset"] for run in runs] == [0]
+        return state.work - before
+
+    ana.do("schedule_add", JOB, name="s", queue="jobs", every_ms=MINUTE_MS)
+    ana.do("schedule_run", name="s")
+    work = measure()
+    for client in [ana, Client(world, "ben")] * 50:
+        client.do("append", JOB, queue="jobs", count=1)
+    world.restart(clean=True)
+    assert 0 < measure() <= work

@@ -74,3 +74,17 @@ def test_show_masks_the_variables_of_a_command(timed: Any) -> None:
     arguments = json.dumps({"argv": ["true"], "env": {"KEY": "secret"}})
     timed.ok("schedule", "add", "s", "--queue=q", "--every=1d", "--task=penstock.command", "--args", arguments)
     assert timed.json("schedule", "show", "s")[0]["job"]["env"] == {"KEY": "***"}
+
+
+def test_the_list_says_that_the_latest_run_has_died(broker: Broker, timed: Any) -> None:
+    timed.ok("schedule", "add", "s", "--queue=q", "--every=1d")
+    timed.ok("schedule", "run", "s")
+    with broker.connect().consumer("q", prefetch=0) as consumer:
+        consumer.receive(timeout=60).reject("no data")
+    assert timed.json("schedule", "list")[0]["last_status"] == "dead"
+    assert "the latest run of s has died" in timed("schedule", "list").stderr
+    assert "\tq/0\tdead\t" in timed.ok("schedule", "show", "s")
+    assert [run["job"] for run in timed.json("schedule", "show", "s")[0]["runs"]] == ["q/0"]
+
+    timed.ok("job", "retry", "q/0")
+    assert timed.json("schedule", "list")[0]["last_status"] == "queued"

@@ -37,7 +37,7 @@ async def list_schedules(client: Caller, limit: Limit = 100, after: After = "") 
 
 @api.get("/schedules/{name}")
 async def describe_schedule(name: Name, client: Caller) -> ScheduleInfo:
-    """Return a schedule."""
+    """Return a schedule, with its recent runs."""
     return await client.schedules.get(name)
 
 

@@ -1,8 +1,6 @@
 """The console pages for the list of schedules and for one schedule."""
 
-import asyncio
 import time
-from collections.abc import Iterable
 from datetime import datetime
 from itertools import islice
 from typing import Any, Final
@@ -14,12 +12,11 @@ from starlette.datastructures import FormData
 from ....client.jobs.written import mark_as_text
 from ....client.types.info import ScheduleInfo
 from ....client.types.job_details import mask_environment, value_of
-from ....common.errors import InvalidArgument, NotFound, PermissionDenied, ProtocolError
+from ....common.errors import InvalidArgument, ProtocolError
 from ....common.units import duration_text
 from ....protocol import values
 from ....protocol.digits import restore_digits
 from ....protocol.headers import COMMAND, DIGITS, FROM, TASK
-from ....protocol.job_status import UNFINISHED, JobStatus
 from ....protocol.named_classes import keep_unknown_classes
 from ..bodies import body_text, json_text
 from ..copies import mark_origin, options_of, to_client_options
@@ -43,7 +40,6 @@ async def schedules(view: View) -> dict[str, Any]:
     )
     return {
         "part": current_page,
-        "statuses": await _fetch_statuses(view, [info.last_job for info in current_page.rows if info.last_job]),
         "size": len(infos),
         "when": _format_timing,
         "words": _explain_cron,
@@ -51,24 +47,9 @@ async def schedules(view: View) -> dict[str, Any]:
     }
 
 
-async def _fetch_statuses(view: View, jobs: Iterable[str]) -> dict[str, str]:
-    """Return the status of each job. The status of a finished job is fetched only once."""
-    statuses: dict[str, str] = view.get_or_create("statuses", dict)
-    unfinished = [job for job in jobs if statuses.get(job, JobStatus.QUEUED) in UNFINISHED]
-    statuses |= zip(unfinished, await asyncio.gather(*(_fetch_status(view, job) for job in unfinished)), strict=True)
-    return statuses
-
-
-async def _fetch_status(view: View, job: str) -> str:
-    try:
-        return await view.client.job(job).status()
-    except NotFound, PermissionDenied:  # The job's queue was deleted, or the user may not read it.
-        return JobStatus.UNKNOWN
-
-
 @page("/schedules/{name}", "schedule.html")
 async def schedule(view: View, name: str) -> dict[str, Any]:
-    """Return the template values for a schedule's page: its timing, its next due times and its job's arguments."""
+    """Return the template values for a schedule's page: its timing, its past and next runs, and its job's arguments."""
     info = await view.client.schedules.get(name)
     masked_body = _mask_body(info)
     return {
