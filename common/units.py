@@ -320,6 +320,12 @@ def count_text(count: int) -> str:
     return f"{count:,}" if count < 100_000 else _format_short(count)
 
 
+def counted(number: int, singular: str, plural: str = "") -> str:
+    """Return a number with its noun, such as "1 rank" or "1,200 ranks". Pass `plural` if adding an "s" is wrong."""
+    noun = singular if number == 1 else plural or f"{singular}s"
+    return f"{number:,} {noun}"
+
+
 def rate_text(per_second: float) -> str:
     """Format a rate per second as "0", "0.4", "104" or "1.7k"."""
     return "0" if per_second < 0.05 else _format_short(per_second)

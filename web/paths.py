@@ -7,14 +7,15 @@ from a path, even if the dots are quoted. So these two names are written as "~."
 import re
 from typing import Final
 
-_BEFORE_DOTS: Final = re.compile(r"(?<![^/])(?=\.\.?(?:[/?#]|$))")
+_BEFORE_DOTS: Final = re.compile(r"(?<![^/])(?=\.\.?(?:/|$))")
 _ESCAPE: Final = re.compile(r"(?<=/)~(?=\.\.?(?:/|$))")
 _BEFORE_ROW_KEY: Final = re.compile(r"/v1/tables/[^/]+/rows/")
 
 
 def escape_path(path: str) -> str:
     """Return a name, a job id or a whole path in the form that a link needs. An escaped path is returned unchanged."""
-    return _BEFORE_DOTS.sub("~", path)
+    path, mark, query = path.partition("?")
+    return _BEFORE_DOTS.sub("~", path) + mark + query
 
 
 def unescape_path(path: str) -> str:

@@ -121,11 +121,8 @@ def _escape_text(text: str) -> str:
 
 
 def _render_job(id: str, root: str | None) -> str:
-    return (
-        _escape_text(id)
-        if root is None
-        else f'<a href="{escape(root)}/jobs/{escape(escape_path(id))}">{_escape_text(id)}</a>'
-    )
+    link = escape(f"{root}/jobs/{escape_path(id)}")
+    return _escape_text(id) if root is None else f'<a href="{link}">{_escape_text(id)}</a>'
 
 
 def _render_call(row: dict[str, Any]) -> str:

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from rich.text import Text
 
 from ...client.display.lines import DIM, PROGRESS_WIDTH, Column, format_progress, render_parts, render_table
-from ...common.units import age_text, count_text, size_text
+from ...common.units import age_text, count_text, counted, size_text
 
 if TYPE_CHECKING:
     from ...client.types.info import HandlerInfo, PoolInfo, WorkerInfo
@@ -81,9 +81,9 @@ def _render_pool(
     """Yield a pool's summary line, then a line for each rank and each handler."""
     # Each part of the summary is a string, or a pair of a string and its style.
     failed = (f"{count_text(pool.failed)} failed", "red" if pool.failed else DIM)
-    restarts = (f"{count_text(pool.restarts)} restarts", "yellow" if pool.restarts else DIM)
+    restarts = (counted(pool.restarts, "restart"), "yellow" if pool.restarts else DIM)
     phase = (pool.drain or pool.phase, "green" if pool.phase == "ready" and not pool.drain else "yellow")
-    busy = f"{pool.busy} of {pool.ranks} ranks busy"
+    busy = f"{pool.busy} of {counted(pool.ranks, 'rank')} busy"
     summary = ((pool.name, "bold"), phase, busy, f"{count_text(pool.done)} done", failed, f"{pool.in_hand} in hand")
     uptime = f"up {age_text(max(0.0, now_s - pool.started_ms / 1000))}"
     yield render_parts((*summary, restarts, uptime, f"{pool.host}:{pool.pid}", " ".join(pool.queues), endpoint), width)
@@ -92,7 +92,7 @@ def _render_pool(
     yield from render_table(columns, ranks, width)[1:]  # The caller has already rendered the header.
     unlisted_count = pool.ranks - len(pool.workers)
     if unlisted_count > 0 and pool.workers:
-        yield Text(f"     and {unlisted_count} more ranks", DIM)
+        yield Text(f"     and {counted(unlisted_count, 'more rank')}", DIM)
     for handler in pool.handlers:
         yield _render_handler(handler, width)
 

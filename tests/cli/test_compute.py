@@ -51,7 +51,7 @@ def test_a_detached_pool_works_shows_in_status_and_stops(
             assert 0 < pool.busy_ms < 1000 * time.time() - pool.started_ms
         assert shell.ok("pool", "status", *state).split("\t")[-2:] == [shell.endpoint, "\n"]  # nothing runs
         with Window([*PENSTOCK, "pool", "status", *state], {}) as window:
-            window.await_text("0 of 1 ranks busy")
+            window.await_text("0 of 1 rank busy")
             window.await_text("idle")
             assert window.await_end() == 0
         with Window([*PENSTOCK, "pool", "status", "--follow", *state], {}) as window:

@@ -5,7 +5,7 @@ This works on the web server's own copy of the counts, so long lists cost the br
 
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, cast
 
 from ...client.alerts import is_late
 from ...client.overview import QueueCounts, sum_counts
@@ -37,6 +37,40 @@ class Part[T](NamedTuple):
     @property
     def before(self) -> int:
         return max(0, self.start - self.size)
+
+
+def follow_rows[T](
+    view: View,
+    rows: Sequence[QueueCounts],
+    matches: Iterable[QueueCounts],
+    arrange: Callable[[list[QueueCounts]], dict[str, T]],
+) -> dict[str, T]:
+    """Return the lines of an open list by their names. `arrange` turns queues or topics into sorted lines.
+
+    `rows` has all that exist now, and `matches` those that belong in the list. A new match is inserted where it ranks,
+    and a deleted row disappears. All other lines stay, and keep their order, so that they can be read and selected.
+    """
+    old_names, lines = view.state.get("rows", (set(), {}))
+    names = {row.name for row in rows if row.name in old_names} | {row.name for row in matches}
+    if names != old_names:
+        ranked = arrange([row for row in rows if row.name in names])
+        order = [name for name in lines if name in ranked]
+        for index, name in enumerate(ranked):
+            if name not in lines:
+                order.insert(index, name)
+        lines = {name: ranked[name] for name in order}
+        view.state["rows"] = names, lines
+    return cast("dict[str, T]", lines)
+
+
+def follow_names(
+    view: View,
+    rows: Sequence[QueueCounts],
+    matches: Iterable[QueueCounts],
+    sort: Callable[[list[QueueCounts]], list[QueueCounts]],
+) -> list[str]:
+    """Return the names for an open list that has one line for each row, as `follow_rows` does."""
+    return [*follow_rows(view, rows, matches, lambda listed: {row.name: None for row in sort(listed)})]
 
 
 def part_of[T](rows: Sequence[T], start: int) -> Part[T]:

@@ -13,6 +13,7 @@ from markupsafe import Markup, escape
 
 from ...common.errors import visible
 from ...common.units import age_text, count_text, datetime_of, duration_text, rate_text, size_text
+from ...common.units import counted as counted
 from ...protocol.version import VERSION
 from ..paths import escape_path
 
@@ -32,12 +33,6 @@ def _sanitize(value: Any) -> Any:
 def cut(text: str, size: int) -> str:
     """Truncate `text` to `size` characters, and append its full length if it was longer."""
     return visible(text) if len(text) <= size else f"{visible(text[:size])} … ({len(text):,} characters)"
-
-
-def counted(number: int, singular: str, plural: str = "") -> str:
-    """Return a number with its noun, such as "1 rank" or "1,200 ranks". Pass `plural` if adding an "s" is wrong."""
-    noun = singular if number == 1 else plural or f"{singular}s"
-    return f"{number:,} {noun}"
 
 
 def link_job_ids(text: str, root: str, queues: Collection[str] | None = None) -> Markup:

@@ -24,6 +24,7 @@ from ....protocol.queue_options import QUEUE, TOPIC
 from ..charts import chart_of, spark_of
 from ..feed import Feed, Line
 from ..page import page
+from ..selection import follow_names
 from ..studies import fetch_ended_pools, recent_studies
 from ..view import View
 
@@ -51,10 +52,13 @@ async def overview(view: View) -> dict[str, Any]:
         *find_pool_alerts(pools),
         *find_queue_alerts(counts.queues.values()),
     ]
-    # Choose the busiest queues once, so that the rows stay in place while the page is open.
-    busiest = view.get_or_create(
-        "busiest", lambda: [row.name for row in nlargest(QUEUES_MAX, counts.queues.values(), key=_activity)]
-    )
+    rows = [*counts.queues.values()]
+    busiest = follow_names(
+        view,
+        rows,
+        nlargest(QUEUES_MAX, rows, key=_activity),
+        lambda listed: sorted(listed, key=_activity, reverse=True),
+    )[:QUEUES_MAX]
     free_bytes = [member.room_bytes for member in cluster.members if member.room_bytes is not None] if cluster else []
     samples = view.sampler.samples
     return {

@@ -17,7 +17,7 @@ from ..bodies import BYTES_MAX, is_plain_message, preview_message
 from ..charts import chart_of, day_chart
 from ..options import fields_of, parse_changes
 from ..page import Done, action, confirm, page, run_bulk_action
-from ..selection import STATES, group_by_prefix, parse_order, part_of, sort_rows, total_of
+from ..selection import STATES, follow_rows, group_by_prefix, parse_order, part_of, sort_rows, total_of
 from ..studies import studies_in
 from ..templates import counted
 from ..view import View
@@ -43,34 +43,34 @@ async def queues(view: View) -> dict[str, Any]:
     order = parse_order(view, "oldest_s", SORTS)
     all_queues = [row for row in counts.queues.values() if row.kind == QUEUE]
     # Unless the query says otherwise, group by name prefix if there are many queues and no name filter.
-    is_grouped = view.arg("group", "1" if len(all_queues) >= GROUPS_FROM and not view.arg("match") else "") == "1"
-    # Choose the rows once, so that they stay in place while the page is open. Only their counts are refreshed.
-    rows = view.get_or_create("rows", lambda: _select_rows(all_queues, view.args, order, is_grouped))
-    current_page = view.get_or_create("part", lambda: part_of([*rows], view.number("start")))
+    is_long = view.get_or_create("is_long", lambda: len(all_queues) >= GROUPS_FROM)
+    is_grouped = view.arg("group", "1" if is_long and not view.arg("match") else "") == "1"
+    matches = _filter_rows(all_queues, view.args)
+    rows = follow_rows(view, all_queues, matches, lambda listed: _arrange_rows(listed, view.args, order, is_grouped))
+    current_page = part_of([*rows], view.number("start"))
     return {
         "rows": [_sum_counts(name, rows[name], counts) for name in current_page.rows],
         "part": current_page,
         "size": len(all_queues),
-        "found": sum(map(len, rows.values())),
+        "found": len(matches),
         "states": {key: label for key, (label, _) in STATES.items()},
         "sorted": order,
         "is_grouped": is_grouped,
     }
 
 
-def _select_rows(
+def _arrange_rows(
     rows: Iterable[QueueCounts], args: Mapping[str, str], order: tuple[str, bool], is_grouped: bool
 ) -> dict[str, Sequence[str]]:
     """Return the rows of the queue list in display order, as a mapping from each row's name to its queues.
 
     A row has several queues if the list is grouped by name prefix.
     """
-    matches = _filter_rows(rows, args)
     if not is_grouped:
-        return {stats.name: (stats.name,) for stats in sort_rows(matches, *order)}
+        return {stats.name: (stats.name,) for stats in sort_rows(rows, *order)}
     # The groups are formed after the part of the name filter that precedes its first wildcard.
     prefix = args.get("match", "").partition("*")[0].partition("?")[0]
-    groups = group_by_prefix(matches, prefix)
+    groups = group_by_prefix(rows, prefix)
     totals = [total_of(name, group) for name, group in groups.items()]
     return {stats.name: [row.name for row in groups[stats.name]] for stats in sort_rows(totals, *order)}
 
@@ -81,13 +81,9 @@ def _filter_rows(rows: Iterable[QueueCounts], args: Mapping[str, str]) -> list[Q
     return [row for row in rows if fits(row.name) and is_wanted(row)]
 
 
-def _sum_counts(name: str, members: Sequence[str], counts: AsyncOverview) -> tuple[QueueCounts | None, str, int]:
-    """Return the summed message counts, the name, and the number of queues for one row of the queue list.
-
-    The counts are None if all queues of the row were deleted.
-    """
-    rows = [row for member in members if (row := counts.queues.get(member)) is not None]
-    return (total_of(name, rows) if rows else None), name, len(rows)
+def _sum_counts(name: str, members: Sequence[str], counts: AsyncOverview) -> tuple[QueueCounts, str, int]:
+    """Return the summed message counts, the name, and the number of queues for one row of the queue list."""
+    return total_of(name, [counts.queues[member] for member in members]), name, len(members)
 
 
 @action("/queues")

@@ -18,7 +18,7 @@ from ..bodies import BYTES_MAX, body_text
 from ..charts import chart_of, day_chart
 from ..options import fields_of
 from ..page import Done, action, confirm, page
-from ..selection import parse_order, part_of, sort_rows
+from ..selection import follow_names, parse_order, part_of, sort_rows
 from ..templates import counted
 from ..times import parse_time_field
 from ..view import View
@@ -35,17 +35,14 @@ async def topics(view: View) -> dict[str, Any]:
     matches_filter = make_name_filter(view.arg("match"))
     order = parse_order(view, "name", SORTS)
     all_topics = [row for row in counts.queues.values() if row.kind == TOPIC]
-    # Choose the rows once, so that they stay in place while the page is open.
-    names = view.get_or_create(
-        "rows",
-        lambda: [row.name for row in sort_rows(filter(lambda row: matches_filter(row.name), all_topics), *order)],
-    )
+    matches = [row for row in all_topics if matches_filter(row.name)]
+    names = follow_names(view, all_topics, matches, lambda listed: sort_rows(listed, *order))
 
-    # Take the requested page of names, and describe the topics in it that still exist.
-    current_page = view.get_or_create("part", lambda: part_of(names, view.number("start")))
-    visible = [name for name in current_page.rows if name in counts.queues]
-    infos = await asyncio.gather(*(_describe_topic(view, name) for name in visible))
-    rows = [(counts.queues[name], info) for name, info in zip(visible, infos, strict=True) if info is not None]
+    # Take the requested page of names, and describe the topics in it.
+    current_page = part_of(names, view.number("start"))
+    visible = [counts.queues[name] for name in current_page.rows]
+    infos = await asyncio.gather(*(_describe_topic(view, row.name) for row in visible))
+    rows = [(row, info) for row, info in zip(visible, infos, strict=True) if info is not None]
     return {"rows": rows, "part": current_page, "size": len(all_topics), "sorted": order}
 
 
