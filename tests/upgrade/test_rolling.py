@@ -60,7 +60,7 @@ NEW_COMMANDS[THIRD] = NEW_COMMANDS[FOURTH] | {"Replace", "DeclareTasks", "Rerun"
 NEW_COMMANDS[SECOND] = NEW_COMMANDS[THIRD] | {"GiveSchedule"}
 NEW_COMMANDS[FIRST] = NEW_COMMANDS[SECOND] | {"SetProtocol", "CreateBound", "Restore", "RestoreAnswers"}
 # The commands that have gained a field since a release, once for each field.
-NEW_FIELDS: dict[str, list[str]] = {TENTH: ["OpenSession", "AddSchedule"]}
+NEW_FIELDS: dict[str, list[str]] = {TENTH: ["OpenSession", "AddSchedule", "RetryGroup"]}
 NEW_FIELDS[SIXTH] = NEW_FIELDS[SEVENTH] = NEW_FIELDS[EIGHTH] = NEW_FIELDS[NINTH] = NEW_FIELDS[TENTH]
 NEW_FIELDS[FIFTH] = [*NEW_FIELDS[SIXTH], "Create", "CreateBound", "Configure", "ForgetJobs"]
 NEW_FIELDS[FOURTH] = [*NEW_FIELDS[FIFTH], "NotePool", "Restore"]

@@ -33,6 +33,9 @@ async def dead_of_topic(view: View, name: str) -> dict[str, Any]:
 
 async def _list_letters(view: View, info: Any, group: str | None) -> dict[str, Any]:
     """Return the template values: the counts by cause, and one page of the dead letters that the query selects."""
+    if not view.client._connection.lists_dead_letters:
+        raise InvalidArgument("the list of dead letters needs Penstock 0.11.0 on all nodes", "upgrade the broker")
+
     cause = view.args.get("cause")
     after = view.number("after") if view.arg("after") else None
     causes = await _get_causes(view, info.name, group)

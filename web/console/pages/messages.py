@@ -50,11 +50,18 @@ async def message_of_queue(view: View, name: str, offset: int) -> dict[str, Any]
     values = _describe(QUEUE, name, offset, stored)
 
     is_unfinished = details.status in UNFINISHED
-    if name.endswith(DEAD_SUFFIX):
+    if _holds_letters(view, name):
         return values | {"is_letter": True, "is_unfinished": is_unfinished}
     is_waiting = is_unfinished and details.status not in IN_HAND
     reasons = await view.client.job(details.id).explain() if is_waiting else []
     return values | {"job": details, "is_unfinished": is_unfinished, "reasons": [reason.text for reason in reasons]}
+
+
+def _holds_letters(view: View, queue: str) -> bool:
+    """Return whether this is a dead-letter queue, and the broker can tell the user where its messages have failed."""
+    return (
+        queue.endswith(DEAD_SUFFIX) and view.may("dead_letters", queue) and view.client._connection.lists_dead_letters
+    )
 
 
 def _describe(kind: str, name: str, offset: int, stored: Stored | None) -> dict[str, Any]:
@@ -82,7 +89,7 @@ async def _fetch_event(view: View, topic: str, offset: int) -> Stored:
 
 async def _fetch_queued(view: View, queue: str, offset: int) -> Stored | None:
     """Return a message of a queue, or None if its body is no longer kept."""
-    if queue.endswith(DEAD_SUFFIX):
+    if _holds_letters(view, queue):
         reader = view.client._new_closed_consumer(queue, "")
         for message in await view.client._run(
             read_letters(reader, None, None, offset - 1 if offset else None, 1, None)
@@ -102,7 +109,7 @@ async def _fetch_queued(view: View, queue: str, offset: int) -> Stored | None:
 
 async def leave_if_message(view: View, queue: str, offset: int, details: JobDetails) -> None:
     """Raise Moved if a job's page was requested for a dead letter, or for a message that is not a job."""
-    if queue.endswith(DEAD_SUFFIX) or await view.fetch_once("plain", lambda: _is_plain(view, queue, offset, details)):
+    if _holds_letters(view, queue) or await view.fetch_once("plain", lambda: _is_plain(view, queue, offset, details)):
         raise Moved(f"/queues/{queue}/messages/{offset}")
 
 
