@@ -40,7 +40,7 @@ def test_the_api_names_its_parameters(web, client, job, path, choice, saved):
     [
         ("/jobs/payments/0/retry", {}),
         ("/jobs", {"do": "retry", "queue": "payments", "offset": "0"}),
-        ("/queues", {"do": "retry", "name": "payments"}),
+        ("/queues", {"do": "retry", "name": "payments", "confirmed": "1"}),
     ],
 )
 def test_the_console_names_its_buttons(web, client, job, path, form, choice, saved):

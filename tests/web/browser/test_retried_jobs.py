@@ -122,3 +122,23 @@ def test_nothing_is_cancelled_if_the_login_ends_during_the_question(tab: Tab) ->
         press(page, "Cancel 3 unfinished jobs")
     assert tab.client.count_jobs("late")["queued"] == 3
     assert page.locator("[name=then]").first.input_value().endswith("/jobs?queue=late")
+
+
+@pytest.mark.long
+def test_the_list_of_queues_asks_before_a_retry_and_enter_pauses_nothing(tab: Tab) -> None:
+    client = tab.client
+    client.submit_many("letters", range(3), create=True)
+    finish(client, "letters", 3, dying=range(3))
+    page = tab.open("/queues?match=letters")
+    page.get_by_label("Select letters", exact=True).check()
+    with page.expect_event("load"):
+        page.get_by_label("Select letters", exact=True).press("Enter")
+    assert not client.describe("letters").paused
+
+    press(page, "Retry dead jobs")
+    press(page, "Retry 3 dead jobs")
+    page.get_by_text(re.compile("queues: 3( of 3,)? submitted")).wait_for()
+    finish(client, "letters", 3, dying=range(3))
+    tab.open("/queues/letters").get_by_text("Retry 3 dead…").click()
+    press(page, "Retry 3 dead")
+    page.get_by_text(re.compile("letters: 3( of 3,)? submitted")).wait_for()

@@ -16,7 +16,7 @@ from ....protocol.queue_options import QUEUE
 from ..bodies import BYTES_MAX, is_plain_message, preview_message
 from ..charts import chart_of, day_chart
 from ..options import fields_of, parse_changes
-from ..page import Done, action, confirm, page, run_bulk_action
+from ..page import Done, Question, action, confirm, is_confirmed, page, run_bulk_action
 from ..selection import STATES, follow_rows, group_by_prefix, parse_order, part_of, sort_rows, total_of
 from ..studies import studies_in
 from ..templates import counted
@@ -87,7 +87,7 @@ def _sum_counts(name: str, members: Sequence[str], counts: AsyncOverview) -> tup
 
 
 @action("/queues")
-async def act_on_many(view: View, form: FormData) -> Done:
+async def act_on_many(view: View, form: FormData) -> Done | Question:
     """Pause, resume or retry the selected queues, or all queues that match the filters."""
     verb = str(form.get("do", ""))
     names = [str(name) for name in form.getlist("name")]
@@ -98,19 +98,28 @@ async def act_on_many(view: View, form: FormData) -> Done:
     if not names:
         raise InvalidArgument("no queue is selected", "select some first")
     if verb not in ("pause", "resume", "retry"):
-        raise InvalidArgument(f"{verb!r} is not a valid action", "use the buttons of the page")
+        raise InvalidArgument("nothing was done", "select queues, and then press one of the buttons")
+    if verb == "retry":
+        return await _retry_queues(view, form, names)
 
     async def apply_to_queues() -> AsyncIterator[int]:
         for name in names:
-            if verb == "retry":
-                async for _ in _retry_all(view, name):
-                    pass
-            else:
-                await getattr(view.client, verb)(name)
+            await getattr(view.client, verb)(name)
             yield 1
 
-    titles = {"pause": "Pause queues", "resume": "Resume queues", "retry": "Retry the dead jobs of queues"}
-    return await run_bulk_action(view, Work(titles[verb], apply_to_queues(), len(names)))
+    return await run_bulk_action(view, Work(f"{verb.capitalize()} queues", apply_to_queues(), len(names)))
+
+
+async def _retry_queues(view: View, form: FormData, names: Sequence[str]) -> Done | Question:
+    """Retry the dead jobs of these queues. For several jobs, ask first."""
+    counts = (await view.sampler.overview()).queues
+    total = sum(counts[name].dead for name in names if name in counts)
+    if total != 1 and not is_confirmed(form):  # The counts may be a moment old, so ask about none, too.
+        label = f"Retry {counted(total, 'dead job')}"
+        return Question(f"{label} of {counted(len(names), 'queue')}?", "Each is submitted again as a new job.", label)
+
+    batches = (size for name in names async for size in _retry_all(view, name))
+    return await run_bulk_action(view, Work("Retry the dead jobs of queues", batches, total, "submitted"))
 
 
 async def _retry_all(view: View, name: str) -> AsyncIterator[int]:
@@ -226,7 +235,8 @@ async def resume(view: View, form: FormData, name: str) -> Done:
 @action("/queues/{name}/retry")
 async def retry(view: View, form: FormData, name: str) -> Done:
     total = (await view.client.describe(name)).dead_letters
-    return await run_bulk_action(view, Work(f"Retry the dead jobs of {name}", _retry_all(view, name), total))
+    work = Work(f"Retry the dead jobs of {name}", _retry_all(view, name), total, "submitted")
+    return await run_bulk_action(view, work)
 
 
 @action("/queues/{name}/move")
