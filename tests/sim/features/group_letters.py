@@ -47,6 +47,8 @@ class Editor(LeaseConsumer):
         if not self.world.is_ending and now_ms >= self._again_ms and self.under_way < 4:
             self._again_ms = self.soon_ms(now_ms)
             args = {"topic": NEWS, "group": ANGRY, "limit": self.random.choice((1, 3, 1000))}
+            if self.random.random() < 0.3:
+                args["offsets"] = [[self.random.randrange(50), self.random.choice((1, 5, 100))]]
             self.do("group_retry", args, queue=NEWS, group=ANGRY)
         return super().act(now_ms)
 
