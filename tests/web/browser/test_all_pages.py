@@ -11,6 +11,7 @@ import penstock
 from penstock.client.connection.operations import report_pool
 from penstock.client.types.info import HandlerInfo, PoolInfo, WorkerInfo
 from penstock.web.console.pages import router
+from penstock.web.paths import escape_path
 
 from .conftest import PASSWORD, PHONE, ROOT, Tab
 
@@ -89,7 +90,7 @@ def find_kind(path: str) -> tuple[str, bool] | None:
 
 def visit_pages(tab: Tab, queue: str, topic: str, starts: list[str]) -> Iterator[str]:
     """Open one page of each kind that links lead to, beginning with `starts`, and yield the paths."""
-    paths = [*starts, "/"]
+    paths = [*starts, f"/queues/{escape_path(queue)}/dead", "/"]
     seen = {find_kind(path) for path in paths}
     for path in paths:
         assert len(paths) < PAGES_MAX
@@ -104,7 +105,9 @@ def visit_pages(tab: Tab, queue: str, topic: str, starts: list[str]) -> Iterator
             if (kind := find_kind(link)) is not None and kind not in seen:
                 seen.add(kind)
                 paths.append(link)
-    assert {"/jobs/{queue}/{offset:int}", "/tables/{name}/row", "/schedules/{name}"} <= {route for route, _ in seen}
+
+    unvisited = {route.path for route in router.routes if route.name == "show"} - {route for route, _ in seen}
+    assert unvisited == (set() if tab.has_users else {"/users/{name}", "/audit"})
 
 
 def test_no_page_is_cut_off_on_a_phone_or_has_a_wrong_plural(tab: Tab) -> None:
