@@ -113,7 +113,7 @@ def _to_displayable(value: Any, depth: int) -> Any:
     if isinstance(value, (int, float, bool, type(None))):
         return value
     if isinstance(value, (bytes, bytearray, memoryview)):
-        return f"{len(value):,} bytes"
+        return counted(len(value), "byte")
 
     if depth == DEPTH_MAX:
         return "…"
