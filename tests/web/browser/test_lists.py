@@ -101,6 +101,7 @@ def test_a_schedule_shows_its_runs_and_a_retry_clears_its_mark(tab: Tab) -> None
         assert (row.count(), row.get_by_text("done").count()) == (1, 0)
 
 
+@pytest.mark.long
 def test_a_pool_counts_the_messages_of_its_handlers_and_names_their_groups(tab: Tab, tmp_path, monkeypatch) -> None:
     client = tab.client
     client.create_topic("sales")
