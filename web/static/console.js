@@ -12,7 +12,6 @@ let heardAt = Date.now();
 let sortedAt = Date.now();
 let isSorting = false; // Whether the next update may reorder rows.
 let isHeld = false;
-let isSending = false; // Whether a form is waiting for its response.
 let latest = null; // The latest rendering of the page's content.
 let twins = new Map(); // For each form in use, the same form in the rendering that is being applied, if it has one.
 let kept = []; // The forms in use and their edited fields. A refresh neither changes nor removes them.
@@ -170,11 +169,6 @@ function reload(needsLogin) {
   location.reload();
 }
 
-function resume() {
-  isSending = false;
-  connect();
-}
-
 function heard() {
   heardAt = Date.now();
   document.body.classList.remove("lost");
@@ -211,8 +205,8 @@ setInterval(() => {
   if (source && Date.now() - heardAt > SILENT_MS) lost("");
 }, 1000);
 document.addEventListener("visibilitychange", connect);
-window.addEventListener("pageshow", (event) => event.persisted && resume()); // The user navigated back to this page.
-window.navigation?.addEventListener("navigateerror", () => isSending && resume()); // The user has stopped waiting.
+window.addEventListener("pageshow", (event) => event.persisted && connect()); // The user navigated back to this page.
+window.navigation?.addEventListener("navigateerror", connect); // The user has stopped waiting for another page.
 document.addEventListener("toggle", catchUp, true);
 
 // -- what the mouse does ----------------------------------------------------------------------------------------------
@@ -234,12 +228,10 @@ document.addEventListener("click", async (event) => {
 
 document.addEventListener("submit", (event) => {
   const form = event.target;
-  if (form.method === "dialog") return;
+  if (form.method === "dialog" || isSending) return;
   if (form.method === "post") {
-    if (isSending) event.preventDefault(); // The server would carry out both requests.
-    else stopIfOutdated(event, latest);
+    stopIfOutdated(event, latest);
     if (event.defaultPrevented) return;
-    isSending = true;
     saveDrafts(form.querySelector("[name=confirm]") ? [] : [form], true); // A confirmation counts only once.
   }
   source?.close(); // If this page noticed that its queue is gone, its reload would cancel the navigation.

@@ -1,5 +1,19 @@
-// Protects the forms that the user is working on from refreshes, refusals and an expired login. `console.js` calls this.
+// Protects the forms that the user is working on from refreshes, refusals and an expired login.
+// `console.js` calls most of this. Pages without refreshes need only the first part.
 "use strict";
+
+// -- sending only once ------------------------------------------------------------------------------------------------
+
+let isSending = false; // Whether a form is waiting for its response.
+
+// This runs after the listeners of the document, which may stop the form.
+window.addEventListener("submit", (event) => {
+  if (event.target.method !== "post" || event.defaultPrevented) return;
+  if (isSending) event.preventDefault(); // The server would carry out both requests.
+  isSending = true;
+});
+window.addEventListener("pageshow", (event) => event.persisted && (isSending = false));
+window.navigation?.addEventListener("navigateerror", () => (isSending = false)); // The user has stopped waiting.
 
 // -- forms in use -----------------------------------------------------------------------------------------------------
 

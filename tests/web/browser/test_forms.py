@@ -27,6 +27,19 @@ def press(page, label):
         page.get_by_role("button", name=label, exact=True).click()
 
 
+def press_impatiently(page, label):
+    """Press a button three times while the server does not respond, and return the only request that this causes."""
+    requests = []
+    page.route("**/*", lambda route: requests.append(route) if route.request.method == "POST" else route.continue_())
+    with page.expect_console_message(lambda message: message.text == "pressed"):
+        page.get_by_role("button", name=label, exact=True).evaluate("""button => {
+          for (const delay of [0, 200, 400]) setTimeout(() => button.click(), delay);
+          setTimeout(() => console.log("pressed"), 600);
+        }""")
+    (request,) = requests
+    return request
+
+
 def log_in_again(page, user=ADMIN):
     page.fill("[name=user]", user)
     page.fill("[name=password]", PASSWORD)
@@ -197,7 +210,7 @@ def test_input_stays_when_its_object_is_deleted(tab):
 def test_input_comes_back_if_the_web_server_was_out_of_reach(tab):
     page, rows = edit_row(tab, "unreached", '"mine"')
     page.route("**/put", lambda route: route.abort("connectionrefused"), times=1)
-    with page.expect_event("framenavigated"):
+    with page.expect_event("load"):
         page.get_by_role("button", name="Write").click()
     page.go_back()
     assert page.input_value("textarea") == '"mine"'
@@ -262,14 +275,7 @@ def test_a_form_is_sent_once_even_if_the_user_is_impatient(tab):
     job = tab.client.submit("impatient", {})
     page = tab.open(f"/jobs/{job.id}")
     page.get_by_text("Edit and submit").click()
-    requests = []
-    page.route("**/submit", lambda route: requests.append(route))
-    with page.expect_console_message(lambda message: message.text == "pressed"):
-        page.get_by_role("button", name="Submit").evaluate("""button => {
-          for (const delay of [0, 200, 400]) setTimeout(() => button.click(), delay);
-          setTimeout(() => console.log("pressed"), 600);
-        }""")
-    (request,) = requests
+    request = press_impatiently(page, "Submit")
 
     if tab.cluster:
         tab.cluster.nodes[tab.cluster.settle()].kill()  # The request arrives while there is no primary.
@@ -278,6 +284,60 @@ def test_a_form_is_sent_once_even_if_the_user_is_impatient(tab):
     assert tab.client.describe("impatient").ready == 2
     if tab.cluster:
         tab.cluster.start()
+
+
+@pytest.mark.long
+def test_a_question_leads_back_to_its_selection_after_a_login_and_is_answered_once(tab):
+    tab.client.submit_many("asked", range(3), create=True)
+    page = tab.open("/jobs?queue=asked")
+    for offset in (0, 1):
+        page.get_by_label(f"Select asked/{offset}").check()
+    press(page, "Cancel")
+    with logging_in_again(tab):
+        press(page, "Cancel 2 unfinished jobs")
+    assert page.is_visible(".note.bad")
+    assert tab.client.describe("asked").ready == 3
+
+    press(page, "Cancel")
+    with page.expect_navigation():
+        press_impatiently(page, "Cancel 2 unfinished jobs").continue_()
+    assert tab.client.job("asked/2").status() == "queued"
+    assert tab.client.describe("asked").ready == 1
+
+
+@pytest.mark.long
+def test_a_message_and_its_format_survive_a_login(tab):
+    tab.client.create_queue("letters")
+    page = tab.open("/queues/letters")
+    page.get_by_text("Send a message").click()
+    page.get_by_label("Body", exact=True).fill("</textarea>\nDear all")
+    page.get_by_label("Text", exact=True).check()
+    page.evaluate("hold()")
+    with logging_in_again(tab):
+        press(page, "Send")
+    assert page.input_value("textarea") == "</textarea>\nDear all"
+    press(page, "Send")
+    assert [message.body for message in tab.client.peek("letters")] == [b"</textarea>\nDear all"]
+
+
+@pytest.mark.long
+def test_an_open_question_about_dead_events_leaves_later_events_alone(tab):
+    def let_one_die(error):
+        tab.client.producer("orders").send(b"order").wait()
+        (message,) = tab.client.lease_messages("orders", 1, group="billing", wait=10)
+        tab.client.settle(reject={message.lease_token: error})
+
+    tab.client.create_topic("orders")
+    tab.client.create_group("orders", "billing")
+    let_one_die("early")
+    page = tab.open("/topics/orders/dead?group=billing")
+    page.get_by_text("Retry all…").click()
+    tab.fail_primary()
+    let_one_die("late")
+    page.locator("[data-key=letters]").get_by_text("late").wait_for()
+    assert "sends 1 message back" in page.inner_text("details[open] form")
+    press(page, "Retry all")
+    assert "1 message was sent back" in page.inner_text(".note")
 
 
 @pytest.mark.long
