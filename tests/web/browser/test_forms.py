@@ -341,6 +341,33 @@ def test_an_open_question_about_dead_events_leaves_later_events_alone(tab):
 
 
 @pytest.mark.long
+def test_input_is_shown_even_if_the_page_has_lost_its_form(tab):
+    tab.client.create_topic("news")
+    tab.client.create_group("news", "readers")
+    page = tab.open("/topics/news")
+    page.get_by_text("Move…").click()
+    page.fill("form[action$=seek] [name=start]", "earliest")
+    tab.client.delete_group("news", "readers")
+    press(page, "Move")
+    page.get_by_text("live", exact=True).wait_for()
+    assert page.is_visible(".note.bad")
+    assert page.input_value("main > form [name=start]") == "earliest"
+
+
+@pytest.mark.long
+def test_a_page_works_again_after_its_user_has_stopped_waiting(tab):
+    page, rows = edit_row(tab, "stopped", '"mine"')
+    page.route("**/put", lambda route: None, times=1)  # The request never arrives.
+    with page.expect_console_message(lambda message: message.text == "stopped"):
+        page.get_by_role("button", name="Write").evaluate("""button => {
+          setTimeout(() => button.click());
+          setTimeout(() => { stop(); console.log("stopped"); }, 200);
+        }""")
+    press(page, "Write")
+    assert rows.get("a").value == "mine"
+
+
+@pytest.mark.long
 @pytest.mark.parametrize("site", ["three_nodes"], indirect=True)
 def test_input_survives_a_broker_that_does_not_answer(tab, monkeypatch):
     monkeypatch.setattr("penstock.web.callers.RETRY_FOR", "2s")
