@@ -242,7 +242,7 @@ def _letters_of_group(state: State, topic: Queue, command: cmd.RetryGroup) -> It
         for start, stop in selected.within(max(origin, topic.trimmed), origin + end - first):
             count = min(stop - start, limit)
             dead_offset = first + start - origin
-            if count <= 0 or not _is_same_message(topic, start, extent, dead_offset):
+            if count <= 0 or not is_same_message(topic, start, extent, dead_offset):
                 continue
 
             yield DeadLetters(dead_queue, dead_offset, dead_offset + count, start), read_attempt(headers)
@@ -251,7 +251,7 @@ def _letters_of_group(state: State, topic: Queue, command: cmd.RetryGroup) -> It
                 return
 
 
-def _is_same_message(topic: Queue, offset: int, letters: Extent, dead_offset: int) -> bool:
+def is_same_message(topic: Queue, offset: int, letters: Extent, dead_offset: int) -> bool:
     """Return whether the topic's message at `offset` is the one that this dead letter refers to.
 
     It is a different message if the topic was deleted and created again.

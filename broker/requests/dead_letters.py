@@ -4,8 +4,9 @@ from collections.abc import Iterator
 from typing import Any
 
 from ...protocol.headers import ERROR, ORIGIN_GROUP, ORIGIN_OFFSET, ORIGIN_QUEUE, REASON
-from ...protocol.job_status import kind_of_error
+from ...protocol.job_status import JobStatus, cause_of_letter
 from ...protocol.queue_options import TOPIC
+from ..commands.redrive import is_same_message
 from ..queues.consumer_group import Piece
 from ..queues.letter_counts import LetterCounts
 from ..queues.message_ranges import Extent, Span
@@ -67,7 +68,7 @@ def list_letters(state: State, args: Args, now_ms: int, payload: PayloadReader, 
     pieces, after = ([], None) if letters is None else _select(state, letters, args)
     body = {"queue": dead_name, "next": after}
     if not args["bodies"]:
-        return ReadResult(body | {"runs": [_describe_run(*piece) for piece in pieces]})
+        return ReadResult(body | {"runs": [_describe_run(source, *piece) for piece in pieces]})
 
     ranges, raw = build_delivery(pieces, payload)
     if pieces and (omitted := list_omitted(pieces, ranges)):
@@ -100,16 +101,30 @@ def _matches(headers: dict[str, Any], args: Args) -> bool:
     return "cause" not in args or _cause_of(headers) == args["cause"]
 
 
-def _describe_run(extent: Extent, span: Span) -> list[Any]:
-    """Return [first, count, queue, group, offset, cause]. The middle three say where the first dead letter failed."""
+def _describe_run(source: Queue, extent: Extent, span: Span) -> list[Any]:
+    """Return [first, count, queue, group, offset, cause]. The middle three say where the first dead letter failed.
+
+    The offset is None if `source` has another message there, because it was deleted and created again.
+    """
     headers = extent.extra_headers or {}
     origin = headers[ORIGIN_OFFSET] + span.first - extent.first if ORIGIN_OFFSET in headers else None
+    if origin is not None and _is_replaced(source, origin, extent, span.first):
+        origin = None
     count = span.end - span.first
     return [span.first, count, headers.get(ORIGIN_QUEUE), headers.get(ORIGIN_GROUP), origin, _cause_of(headers)]
 
 
+def _is_replaced(source: Queue, origin: int, extent: Extent, position: int) -> bool:
+    if source.kind == TOPIC:
+        return origin >= source.trimmed and not is_same_message(source, origin, extent, position)
+    outcome = source.outcomes.at(origin)
+    if outcome is None or outcome.status != JobStatus.DEAD:
+        return origin >= source.next or outcome is not None or not source.groups[""].has_ended(origin)
+    return outcome.dead_offset + origin - outcome.first != position
+
+
 def _cause_of(headers: dict[str, Any]) -> str:
-    return kind_of_error(headers.get(ERROR) or headers.get(REASON, ""))
+    return cause_of_letter(headers.get(ERROR) or "", headers.get(REASON, ""))
 
 
 def _scan(state: State, letters: Queue, after: int) -> Iterator[tuple[Extent, int, int]]:

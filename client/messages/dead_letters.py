@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from ...protocol.headers import ERROR, FAILURES, ORIGIN_GROUP, ORIGIN_OFFSET, ORIGIN_QUEUE, REASON
-from ...protocol.job_status import kind_of_error
+from ...protocol.job_status import cause_of_letter
 from ...protocol.limits import ITEMS_MAX
 from ..connection.steps import Steps
 from ..session.request import Request
@@ -53,8 +53,8 @@ class DeadLetter:
         error = headers.get(ERROR) or headers.get(REASON, "")
         return cls(
             message.offset, headers.get(ORIGIN_QUEUE), headers.get(ORIGIN_GROUP), headers.get(ORIGIN_OFFSET), error,
-            kind_of_error(error), headers.get(FAILURES, 0), message.timestamp, message.key, message.headers,
-            message.body,
+            cause_of_letter(error, headers.get(REASON, "")), headers.get(FAILURES, 0), message.timestamp, message.key,
+            message.headers, message.body,
         )  # fmt: skip
 
 

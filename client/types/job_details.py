@@ -248,7 +248,7 @@ class JobDetails:
             code=body["code"] or None,
             trace_id=trace_id(body["headers"]),
             size=body["size"],
-            arguments=_decode_arguments(body["body"], body["task"], body["headers"] or {}),
+            arguments=decode_arguments(body["body"], not body["task"] and FROM not in (body["headers"] or ())),
             history=tuple(JobStep(**step) for step in body["history"]),
             runs=tuple(map(JobRun.from_body, body["runs"])),
             dependents=tuple(array_id(name, [(first, count)]) for name, first, count in body["dependents"]),
@@ -260,10 +260,10 @@ def _decode_line(line: str | bytes) -> str:
     return line.decode(errors="replace") if isinstance(line, bytes) else line
 
 
-def _decode_arguments(data: bytes | None, task: str | None, headers: Mapping[str, Any]) -> Any:
+def decode_arguments(data: bytes | None, is_message: bool) -> Any:
     """Decode a job's body. A plain message of one character stays as it is, although it is also a packed number."""
     is_character = data is not None and len(data) == 1 and b" " <= data <= b"~"
-    return data if is_character and not task and FROM not in headers else value_of(data)
+    return data if is_character and is_message else value_of(data)
 
 
 def value_of(data: bytes | None) -> Any:

@@ -41,3 +41,60 @@ def test_the_console_retries_only_the_dead_letters_that_it_has_shown(web: TestCl
 
     web.post("/queues/work/dead/retry", data={"first": "0", "end": "3", "cause": "\\u001b[red"})
     assert [it["offset"] for it in web.get("/v1/queues/work/dead-letters").json()["items"]] == [0, 1, 3, 4, 5]
+
+
+def reject_one(client: penstock.Client, name: str, group: str, error: str) -> None:
+    (message,) = client.lease_messages(name, 1, group=group)
+    client.settle(reject={message.lease_token: error})
+
+
+@pytest.mark.parametrize("group", ["", "g"])
+def test_the_letter_of_a_deleted_source_never_retries_the_message_at_its_offset(web, client, group) -> None:
+    name = f"again{group}"
+    for body in b"old", b"new":
+        (client.create_topic if group else client.create_queue)(name)
+        if group:
+            client.create_group(name, group)
+        client.producer(name).send(body).wait()
+        reject_one(client, name, group, "bad")
+        if body == b"old":
+            client.delete(name)
+
+    path = f"/{'topics' if group else 'queues'}/{name}/dead/retry"
+    web.post(path, data={"first": "0", "end": "1"})
+    assert [letter.body for letter in client.dead_letters(name)] == [b"old", b"new"]
+    web.post(path, data={"first": "1", "end": "2"})
+    assert [letter.body for letter in client.dead_letters(name)] == [b"old"]
+
+
+def test_an_event_that_has_died_again_after_a_rewind_is_sent_back_once(web, client) -> None:
+    client.create_topic("rewound")
+    client.create_group("rewound", "g")
+    client.producer("rewound").send(b"7").wait()
+    reject_one(client, "rewound", "g", "first")
+    client.seek_group("rewound", "g", "earliest")
+    reject_one(client, "rewound", "g", "\nsecond")
+    assert client.count_dead_letters("rewound") == {"first": 1, "no reason was given": 1}
+
+    web.post("/topics/rewound/dead/retry", data={"first": "1", "end": "2", "group": "g"})
+    group = client.describe_group("rewound", "g")
+    assert (group.dead_letters, group.ready) == (0, 1)
+
+
+def test_the_list_of_jobs_shows_plain_messages_as_they_were_sent(web, client) -> None:
+    client.create_queue("plain")
+    client.producer("plain").send_many([b"7", b"hello world"]).wait()
+    client.submit("plain", 56)
+    assert [job.arguments for job in client.search_jobs("plain", arguments=True).jobs] == [56, b"hello world", b"7"]
+    assert "hello world" in web.get("/jobs?queue=plain").text
+
+
+def test_a_retry_asks_again_if_more_jobs_have_died_since_the_question(web, client) -> None:
+    client.create_queue("growing")
+    jobs = client.submit_many("growing", [{"n": n} for n in range(3)])
+    for _ in range(3):
+        reject_one(client, "growing", "", "bad")
+    path = f"/jobs/{jobs.id}/retry"
+    assert "Retry 3 dead jobs" in web.post(path, data={"confirmed": "1", "asked": "2"}).text
+    assert web.post(path, data={"confirmed": "1", "asked": "3"}).status_code == 303
+    assert client.describe("growing").ready == 3

@@ -192,7 +192,8 @@ def action(path: str) -> Callable[[Action], Action]:
 
 
 def _render_question(request: Request, question: Question, form: FormData, back: str) -> Response:
-    fields = [*form.multi_items(), *question.fields.items(), (CONFIRMED, 1)]
+    added = {**question.fields, CONFIRMED: 1}
+    fields = [*(field for field in form.multi_items() if field[0] not in added), *added.items()]
     return templates.TemplateResponse(request, "question.html", {"question": question, "fields": fields, "back": back})
 
 

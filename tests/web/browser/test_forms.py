@@ -378,7 +378,7 @@ def test_input_survives_a_broker_that_does_not_answer(tab, monkeypatch):
     page.get_by_text("no data since").wait_for()
     press(page, "Write")
     tab.cluster.start()
-    page.locator(".note.bad", has_text="found no primary").wait_for()
+    page.locator(".note.bad", has_text="Nothing was done").wait_for()
     assert (page.input_value("textarea"), rows.get("a").value) == ('"mine"', "first")
     press(page, "Write")
     assert rows.get("a").value == "mine"

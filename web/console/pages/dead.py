@@ -115,5 +115,6 @@ async def _retry_runs(view: View, info: Any, runs: Sequence[LetterRun]) -> int:
     count = 0
     for group in info.groups:
         offsets = [offset for first, size in spans[group.name] for offset in range(first, first + size)]
-        count += await view.client.retry_group(info.name, group.name, len(offsets), offsets=offsets)
+        # An event has several dead letters if it has died again after its group was rewound. All of them are removed.
+        count += min(len(offsets), await view.client.retry_group(info.name, group.name, None, offsets=offsets))
     return count

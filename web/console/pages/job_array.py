@@ -29,7 +29,7 @@ from ....common.spreadsheets.csv_writer import Spreadsheet
 from ....common.suggestions import adapt_suggested_commands
 from ....protocol.job_status import RETRIED, UNFINISHED, JobStatus
 from ....protocol.queue_options import QUEUE
-from ..page import Done, Question, action, confirm, is_confirmed, page, router, run_bulk_action, view_of
+from ..page import Done, Question, action, confirm, page, router, run_bulk_action, view_of
 from ..squares import Squares, draw_by_duration, draw_by_status, draw_by_worst
 from ..studies import Study, latest_spans, study_of
 from ..view import View
@@ -304,7 +304,7 @@ router.add_route("/jobs/{queue}/{parts}/table.csv", save, methods=["GET"])
 async def retry(view: View, form: FormData, queue: str, parts: str) -> Done | Question:
     """Ask, and then retry the array's dead jobs. If that finishes quickly, the result links to the new jobs."""
     id = f"{queue}/{parts}"
-    if not is_confirmed(form) and (question := await ask_about_array(view, "retry", id)):
+    if question := await ask_about_array(view, form, "retry", id):
         return question
 
     links: list[str] = []  # Receives the link to the new jobs once `work` has created them.

@@ -20,7 +20,7 @@ from ....protocol.limits import ITEMS_MAX
 from ....protocol.queue_options import QUEUE
 from ...plain import convert_top_level, json_text
 from ...workers import run_conversion
-from ..bodies import LINE_MAX, value_text
+from ..bodies import LINE_MAX, body_text, value_text
 from ..page import Done, Question, action, is_confirmed, page, router, run_bulk_action, view_of
 from ..templates import counted, cut
 from ..view import View
@@ -167,7 +167,10 @@ def row_of(job: JobRow, now: float) -> Row:
     started, ran = job._times(now)
     ready_at = max(filter(None, (job.submitted_at, job.due_at)), default=None)
     waited = None if ready_at is None else max(0.0, (started or job.ended_at or now) - ready_at)
-    arguments = "" if job.arguments is None else cut(value_text(job.arguments, indent=None), LINE_MAX)
+    if isinstance(job.arguments, bytes):  # This is a plain message.
+        arguments = body_text(job.arguments, LINE_MAX)
+    else:
+        arguments = "" if job.arguments is None else cut(value_text(job.arguments, indent=None), LINE_MAX)
     return Row(job, job.call or arguments, waited, ran)
 
 
@@ -188,7 +191,7 @@ async def act_on_many(view: View, form: FormData) -> Done | Question:
     if not offsets:
         raise InvalidArgument("no job is selected", "select some first")
     ids = f"{queue}/{','.join(offsets)}"
-    if not is_confirmed(form) and (question := await ask_about_array(view, verb, ids)):
+    if question := await ask_about_array(view, form, verb, ids):
         return question
 
     count = await _act_on_jobs(view, verb, ids)
@@ -243,14 +246,21 @@ async def _count_targets(
     return counts, is_complete
 
 
-async def ask_about_array(view: View, verb: str, id: str) -> Question | None:
-    """Return the question before an action on a job array, or None if the action affects at most one job."""
+async def ask_about_array(view: View, form: FormData, verb: str, id: str) -> Question | None:
+    """Return the question before an action on a job array.
+
+    Return None if the action affects at most one job, or no more jobs than the user has confirmed.
+    """
     jobs = view.client.job_array(id)
     if verb == "retry":
         jobs = await jobs.latest()
     statuses = await jobs.statuses()
     counts = {target: sum(statuses.get(status, 0) for status in SEARCHED[target]) for target in TARGETS[verb]}
-    return _make_question(verb, jobs.queue, Counter(counts))
+    total = sum(counts.values())
+    if is_confirmed(form) and ("asked" not in form or total <= _read_number(form, "asked")):
+        return None
+    question = _make_question(verb, jobs.queue, Counter(counts))
+    return question and question._replace(fields={"asked": total})
 
 
 def _make_question(verb: str, queue: str, counts: Counter[str], is_complete: bool = True) -> Question | None:
