@@ -1,5 +1,6 @@
-"""`make bench-peers`: run all comparisons, and print the tables of docs/reference/performance.md in its order.
+"""`make bench-peers`: run all comparisons, and print the tables of the manual.
 
+The first four sections belong in docs/reference/performance.md, and the others in docs/internals/benchmarks.md.
 The tables go to standard output, and the progress goes to standard error. Systems that are not installed are left out.
 """
 
@@ -16,13 +17,13 @@ import psutil
 
 import penstock
 
-# The heading of each section, and the modules that print its tables with the sizes that the page has.
+# The heading of each section, and the modules that print its tables with the sizes that the manual has.
 SECTIONS = {
     "Other brokers": ["brokers --seconds 1.5", "typed_services"],
-    "Slow disks": ["slow_disks"],
     "Jobs": ["job_systems --seconds 1"],
     "MPI batches": ["batches"],
     "Single jobs beside other task queues": ["task_queues --jobs 4000"],
+    "Slow disks": ["slow_disks"],
     "Fixed costs": ["fixed_costs"],
     "Large values": ["large_values --cases results,result,bytes,inputs,both,shared,tiny,memory"],
     "Pipelines": ["pipelines"],

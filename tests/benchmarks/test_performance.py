@@ -1,4 +1,4 @@
-"""make bench-peers: one run prints the machine, the version, and the sections of the performance page."""
+"""make bench-peers: one run prints the machine, the version, and the sections that the manual publishes."""
 
 import os
 import re
@@ -12,7 +12,12 @@ from performance import SECTIONS
 
 import penstock
 
-PAGE = ROOT / "docs/reference/performance.md"
+
+def list_measured_sections(page):
+    """Return the headings of the sections that have a cell with a median and a range."""
+    _, *sections = (ROOT / "docs" / page).read_text().split("\n## ")
+    cell = re.compile(r"\| [^|]+ \([\d.,]+\N{EN DASH}[\d.,]+\)")
+    return [section.partition("\n")[0] for section in sections if cell.search(section)]
 
 
 def test_a_cell_has_the_median_and_the_range():
@@ -20,8 +25,10 @@ def test_a_cell_has_the_median_and_the_range():
     assert format_cell([0.456, 99.99], " ms") == "50.2 ms (0.46\N{EN DASH}100)"
 
 
-def test_the_page_has_the_sections_of_the_run():
-    assert re.findall(r"^## (.*)", PAGE.read_text(), re.MULTILINE) == [*SECTIONS]
+def test_the_manual_has_the_sections_of_the_run():
+    headings = [*SECTIONS]
+    assert list_measured_sections("reference/performance.md") == headings[:4]
+    assert sorted(list_measured_sections("internals/benchmarks.md")) == sorted(headings[4:])
 
 
 @pytest.mark.long
