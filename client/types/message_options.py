@@ -61,7 +61,7 @@ class RepeatableOptions(OwnRetryOptions, total=False):
 
     Attributes:
         priority: A number from 0 (the default) to 9. Higher priorities are delivered first.
-        ttl: The duration after which an unfinished message expires.
+        ttl: The duration after which a waiting message expires.
         tenant: The customer or group that the message belongs to: a string of 1 to 200 characters, an integer or a
             UUID. Tenants take turns in a queue with `fair_by="tenant"`.
     """
@@ -95,7 +95,7 @@ class SendOptions(CommonOptions, total=False):
             priority keep their order.
         delay: The duration before the message can be delivered.
         due: The time before which the message is not delivered. It cannot be combined with `delay`.
-        ttl: The duration after which an unfinished message expires. An expired message is never delivered.
+        ttl: The duration after which a waiting message expires. An expired message is never delivered.
         tenant: The customer or group that the message belongs to: a string of 1 to 200 characters, an integer or a
             UUID. Tenants take turns in a queue with `fair_by="tenant"`.
         id: A deduplication id of 1 to 200 characters. Another message with this id is refused with `AlreadyExists`
@@ -164,7 +164,7 @@ class JobOptions(SendOptions, WorkOptions, total=False):
         delay: The duration before the job may start, such as `"10m"`.
         due: The time before which the job does not start: a `datetime`, seconds since 1970, or a string such as
             `"2030-01-31 18:00"`. A time in the past means now. It cannot be combined with `delay`.
-        ttl: The duration after which an unfinished job expires, even if it is still waiting for other jobs.
+        ttl: The duration after which a waiting job expires, even if it waits for other jobs. A running job goes on.
         tenant: The customer or group that the job belongs to: a string of 1 to 200 characters, an integer or a
             UUID. Tenants take turns in a queue with `fair_by="tenant"`.
         after: The parent jobs that must finish first, as jobs, job arrays or ids. They may be in other queues, and may

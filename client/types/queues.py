@@ -85,7 +85,7 @@ class QueueOptions(ChangeableQueueOptions, total=False):
             while its message is unfinished.
         max_kept_arguments: The largest arguments that a job keeps after it is done or cancelled, up to 16 MiB. The
             default is 1 KiB. Of larger arguments, only the small values appear in a CSV file, and the job cannot run
-            again.
+            again. Those small values may have 2 KiB together.
         result_queue: A queue to which each result is also appended, with the job's id in the header `penstock-job`.
             Give that queue no limits, because completions are refused while it is full.
         fair_by: `"tenant"` or `"user"`, to share the workers' time equally among tenants or submitters. Tenants are

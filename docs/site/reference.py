@@ -28,11 +28,14 @@ OF_QUEUES: Final = "max_message", "max_failures", *RETRY_DELAYS
 SENTENCES: Final = {
     "Tasks": {
         "queue": 2, "time_limit": 1, "ranks": 2, "concurrency": 1, "validate": 1, "bundle": 1, "typed": 1,
-        "rate": 2, "positional": 2, "retry_on": 2, "max_failures": 2, "cores": 1,
+        "rate": 1, "files": 2, "positional": 2, "retry_on": 2, "max_failures": 2, "cores": 1,
     },
     "Jobs": {"due": 1, "tenant": 1, "after": 1, "if_exists": 5, "create": 1},
-    "Job arrays": {"needs": 1},
-    "Queues": {"retry_backoff": 1, "rate": 1, "result_ttl": 3, "keep_results": 2, "unique": 2, "fair_by": 1},
+    "Job arrays": {"needs": 1, "once": 2},
+    "Queues": {
+        "retry_backoff": 1, "rate": 1, "result_ttl": 3, "keep_results": 2, "unique": 2, "max_kept_arguments": 3,
+        "fair_by": 1,
+    },
     "Tables": {"max_rows": 1, "max_bytes": 1},
     "Producers": {"linger": 2},
     "Consumers": {"queue": 1, "start": 1, "tasks": 1, "prefetch": 2},
