@@ -225,6 +225,13 @@ def add(options: Options, /, name: str, table: str, replace: bool, **values: Any
     Everything after -- is passed to sbatch or qsub. The allocator takes effect only while an agent runs: start one with
     `penstock alloc agent`.
 
+    The generated batch script gets the agent's environment, except the variables of Slurm and PBS. SBATCH_ACCOUNT,
+    SBATCH_PARTITION, SBATCH_QOS, SBATCH_CONSTRAINT and SBATCH_RESERVATION still apply, unless the allocator has the
+    same option. Set SLURM_CLUSTERS to submit to another Slurm cluster. Allocations write their output into the
+    directory of the tasks module.
+
+    In a file for --from, put the arguments of sbatch or qsub into the list `options`.
+
     \b
     Example:
       penstock alloc add sim --queue sim --tasks my_tasks --time 1h -- --partition=main
