@@ -43,10 +43,18 @@ def table_flags(function: Decorated) -> Decorated:
             "with gzip. Pass - for stdin. May be repeated.",
         ),
         click.option("--sheet", metavar="NAME", help="Sheet of the workbook.  [default: the only one with contents]"),
-        click.option("--header-line", type=click.IntRange(1), metavar="N", help="Line that names the columns."),
+        click.option(
+            "--header-line", type=click.IntRange(1), metavar="N",
+            help="Line that names the columns. If the task is known, the default is the first line that names all "
+            "its required parameters.",
+        ),
         click.option("--delimiter", metavar="CHAR", help="Character between the cells, or `tab`."),
         click.option("--decimal", type=click.Choice([".", ","]), help="Decimal separator of the numbers."),
-        click.option("--date-format", metavar="FORMAT", help="Format of the dates, such as %d/%m/%Y."),
+        click.option(
+            "--date-format", metavar="FORMAT",
+            help="Format of the dates, such as %d/%m/%Y. Without it, dates may be written as 2026-03-31, 2026/03/31, "
+            "31.3.2026, 31/03/2026, 3/31/2026 or 31 Mar 2026, and a time of day may follow.",
+        ),
         click.option("--encoding", metavar="NAME", help="Encoding of a CSV file, such as cp1252.  [default: UTF-8]"),
         click.option("--skip-totals", is_flag=True, help="Leave out the rows that may be totals of other rows."),
         click.option(

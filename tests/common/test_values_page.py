@@ -26,6 +26,20 @@ from penstock.common.units import (
 
 PAGE = (Path(__file__).parents[2] / "docs" / "reference/values.md").read_text()
 NOW = datetime(2030, 6, 12, 14, 30, tzinfo=ZoneInfo("Europe/Berlin"))
+# The page has no room for these spellings. Each has the same meaning as its key, which the page shows.
+OTHER_SPELLINGS = {
+    "90": ["1,5 min", "1 minute and 30 seconds"],
+    "7d": ["7 days"],
+    "64G": ["64 gib"],
+    "64GB": ["64 gb"],
+    "1536": ["1,5 K", "1 536 bytes"],
+    "100/s": ["100 / sec"],
+    "10/m": ["10 per minute"],
+    "2030-06-12T18:00": ["2030-6-12 6pm", "20300612T1800", "2030-06-12 16:00:00 UTC"],
+    "15m": ["-15m"],
+    "+15m": ["2:45 pm"],
+    "10.0.0.1:7470": ["TCP://10.0.0.1:7470"],
+}
 # The page leaves these cases to the error messages.
 REFUSED = {
     "Durations": {
@@ -89,6 +103,7 @@ def test_examples_mean_what_the_page_says(heading: str, number: int, read: Calla
     for written, meaning in rows(heading, "Value", number):
         examples = re.findall(r"`(.+?)`", written)
         assert examples
+        examples += [other for example in examples for other in OTHER_SPELLINGS.get(example, [])]
         assert {example: read(example) for example in examples} == dict.fromkeys(examples, meaning)
 
 
@@ -105,6 +120,14 @@ def test_an_unclear_value_is_refused_with_the_reason(heading: str, read: Callabl
     for example, why in REFUSED[heading].items():
         with pytest.raises(InvalidArgument, match=re.escape(why)):
             read(example)
+
+
+def test_the_page_shows_a_form_of_each_other_spelling() -> None:
+    assert [shown for shown in OTHER_SPELLINGS if f"`{shown}`" not in PAGE] == []
+
+
+def test_a_duration_may_have_thousands_or_a_fraction() -> None:
+    assert {duration_ms(written) for written in ("1 500 ms", "1500ms", "1.500s")} == {1500}
 
 
 def test_the_units() -> None:
