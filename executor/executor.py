@@ -72,8 +72,17 @@ class Executor(futures.Executor):
     **Code.** Your program's own modules, meaning the `.py` files that are not installed, are read at the first call and
     sent as a bundle of at most 256 MiB. A pool with `--allow '*'` runs the bundle. Any other pool runs its own files,
     and the call fails if they differ in more than comments and layout. Installed libraries and compiled extensions are
-    not sent. A function from the script or a notebook needs a pool with the same Python version. The script's globals
-    that it uses are sent along, and must be picklable.
+    not sent. After `importlib.reload` or IPython's autoreload, later calls run the new code.
+
+    **The script.** A function from the script or a notebook needs a pool with the same Python version. Such functions
+    and classes travel by value, so move them into a module if their identity or their qualified names matter. The
+    script's globals that they use are sent along, and must be picklable. Each worker keeps its copy between calls. A
+    NumPy view arrives as an array of its own, unless it and its base are both globals.
+
+    **Tasks.** A task's jobs go to the task's queue, where a pool runs its own copy of the task. The executor's job
+    options apply to them, the stricter `reuse` wins, and a new `version` runs them again. An executor with
+    `initializer`, `env`, `files` or `state` refuses tasks. With `bundle=True`, it accepts only tasks that have that
+    option too.
 
     **State.** Worker processes import modules again. With `Executor.local()` or `state=True`, they also get what your
     program has changed in its own modules, common settings of libraries, and `sys.argv`. Otherwise calls fail if
@@ -243,7 +252,23 @@ class Executor(futures.Executor):
 
         A task runs with the options that it sets, such as its time limit, retries, cores, `validate`, `reuse` and
         `version`. If this machine lacks what a call needs, you get a warning, and the call runs with what there is.
-        A task's `rate` and hooks apply to its calls as in a pool, and not to the calls of plain functions.
+        The arguments are pickled, so they need not fit the annotations. A call that raises an exception is retried only
+        if the task has `max_failures` or another retry option. A batch task without `ranks` gets one job from keyword
+        arguments, or the list of jobs that you pass. If a call has futures as arguments, the worker runs `validate`,
+        and a refusal fails the call.
+
+        A task's `rate` limits its calls and their retries, together with the other tasks of its queue. Calls that wait
+        for their turn hold no worker, and may start in another order.
+
+        A task runs with the `around_job` and `around_worker` hooks that its module defines or imports, and with those
+        that the script defines. Their code and inputs count for `reuse`. The hooks of Penstock's Django app do not run.
+        If a hook of the script uses a global that cannot be pickled, such as a `ContextVar`, the call is refused, so
+        move that global into a module. An `around_worker` hook starts once, after the `initializer` and before the
+        worker's first call of such a task. If it raises an exception, that call fails. On MPI ranks, it counts for that
+        call's time limit.
+
+        Plain functions, including `task.function`, have neither a rate nor hooks. They share the worker processes with
+        tasks, and so see the globals that a hook has set there.
 
         Args:
             directory: A directory in which results are kept for later runs, even after a crash or a reboot. It is

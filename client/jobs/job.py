@@ -331,7 +331,10 @@ class Job[T = Any](TiedMethods, BaseJob):
         jobs that this job needs, the jobs that were cancelled because of them, and this job.
 
         The new job takes the latest retries of its parents, and inherits the saved steps and values. If it has any, and
-        a parent may now have another result, you must choose `fresh` or `keep_steps`.
+        a parent may now have another result, you must choose `fresh` or `keep_steps`. That includes a parent that is
+        only in `after`, and results that cannot be compared: the parent's retry has not finished or has failed, the old
+        result is gone, or you may not read it. It is best to let the parent's retry succeed first, because its failure
+        would cancel this job, and a cancelled job runs again without its steps.
 
         Args:
             fresh: If true, the new job does not inherit the saved steps and values, and gets new step ids.
