@@ -147,19 +147,20 @@ def _find_obstacle(earlier: ClusterInfo, info: ClusterInfo) -> str:
     "--client",
     required=True,
     metavar="ENDPOINT",
-    help="The node's endpoint for clients (`client` in its [[cluster.peer]]).",
+    help="The node's endpoint for clients (`client` in its [[cluster.peer]]), such as tcp://10.0.0.4:7470.",
 )
 @click.option(
     "--listen",
     required=True,
     metavar="ENDPOINT",
-    help="The node's endpoint for other nodes (`listen` in its [[cluster.peer]]).",
+    help="The node's endpoint for other nodes (`listen` in its [[cluster.peer]]), such as tcp://10.0.0.4:7471.",
 )
 @click.option(
     "--publish",
     required=True,
     metavar="ENDPOINT",
-    help="The endpoint on which the node sends log entries (`publish` in its [[cluster.peer]]).",
+    help="The endpoint on which the node sends log entries (`publish` in its [[cluster.peer]]), such as "
+    "tcp://10.0.0.4:7472.",
 )
 @click.option(
     "--public-key",
@@ -176,7 +177,7 @@ def add(options: Options, node: int, client: str, listen: str, publish: str, pub
 
     \b
     Example:
-      penstock cluster add 4 --client tcp://127.0.0.1:7500 \\
+      penstock cluster add 4 --client tcp://10.0.0.4:7470 \\
         --listen tcp://10.0.0.4:7471 --publish tcp://10.0.0.4:7472
     """
     with options.connect() as connection:

@@ -103,7 +103,8 @@ def health(options: Options, ready: bool, is_all: bool) -> int:
 
     With --all, also reports nodes that are down or low on space, hosts that keep failing a task, schedules that paused
     themselves, dead jobs, paused queues, queues whose messages have waited over a minute, and notices that cannot be
-    delivered. Each problem comes with a command to investigate or fix it.
+    delivered. It also reports a pool's handlers if they cannot start, wait for a missing `send_to`, or seem to hang.
+    Each problem comes with a command to investigate or fix it.
 
     These get only a warning, which does not change the exit code: a slow disk, pools with different code for one task,
     tokens of pools that expire within two weeks, a job whose last attempt waits for another host, and a node that runs
