@@ -14,7 +14,10 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.job }} has no primary: nothing can be published or consumed"
-          description: "More than half of the nodes must be running and connected to each other. Check with: penstock node list"
+          description: >-
+            More than half of the nodes must be running and connected to each other. Start the missing nodes, which
+            penstock node list or the other nodes' logs name. If most nodes are gone forever, read: penstock cluster
+            force-new --help
 
       # If a whole machine dies, so does its exporter, and only Prometheus's own series `up` is left.
       - alert: PenstockDown
@@ -23,7 +26,9 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The broker at {{ $labels.instance }} does not answer"
-          description: "penstock health --ready shows why. Check the broker's log and restart it."
+          description: >-
+            penstock health --ready shows why. Check the broker's log and restart it. If it is running, check that its
+            penstock metrics process runs and has a valid token.
 
       - alert: PenstockNodeDisconnected
         expr: penstock_member_connected == 0 and on (job, instance) penstock_primary == 1
@@ -31,7 +36,9 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The primary of {{ $labels.job }} cannot reach node {{ $labels.member }}"
-          description: "Losing another node may stop the broker. penstock node list shows a reason, if one is known."
+          description: >-
+            Start or replace the node, because losing another one may stop the broker. penstock node list shows a
+            reason, if one is known.
 
       - alert: PenstockNodeBehind
         expr: max by (job, member) (penstock_member_lag_bytes) > 16 * 1024 * 1024
@@ -39,7 +46,9 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Node {{ $labels.member }} of {{ $labels.job }} lacks {{ $value | humanize1024 }}B of the log"
-          description: "It cannot take over, and does not count towards a majority. Its disk or its network is too slow."
+          description: >-
+            It cannot take over, and does not count towards a majority. Watch lag_bytes in penstock cluster status. If
+            it does not fall, give the node a faster disk or network.
 
       - alert: PenstockLittleRoom
         expr: >-
@@ -57,7 +66,8 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "One of 100 commits on {{ $labels.instance }} takes longer than {{ $value | humanizeDuration }}"
-          description: "All clients wait for commits. The disk is too slow, or other programs are using it."
+          description: >-
+            All clients wait for commits. Move the data to a faster disk, or to a disk that other programs do not use.
 
       - alert: PenstockQueueStuck
         expr: >-
@@ -79,7 +89,8 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Nobody consumes {{ $labels.queue }}, which has {{ $value }} messages"
-          description: "penstock pool list and penstock client list show what is connected."
+          description: >-
+            Start the queue's pool or consumer. penstock pool list and penstock client list show what is connected.
 
       - alert: PenstockQueuePaused
         expr: >-
@@ -97,14 +108,16 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.queue }} is {{ $value | humanizePercentage }} full: it refuses messages, or soon will"
-          description: "Consume or purge some, or raise its limits: penstock queue configure {{ $labels.queue }} --help"
+          description: >-
+            Add consumers, purge messages, or raise the limits: penstock queue configure {{ $labels.queue }} --help
 
       - alert: PenstockDeadJobs
         expr: max by (job) (increase(penstock_job_settled_total{outcome="dead"}[10m])) > 0
         labels: {severity: warning}
         annotations:
           summary: "Jobs of {{ $labels.job }} have failed permanently within the last 10 min"
-          description: "penstock queue list shows the queues, and penstock job list QUEUE --status dead shows the jobs."
+          description: >-
+            Read the errors in penstock job list --status dead, and fix their cause.
 
       - alert: PenstockDeadLetters
         expr: max by (job) (penstock_dead_letters) > 0
@@ -112,7 +125,9 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} dead letters of {{ $labels.job }} need attention"
-          description: "penstock health --all shows in which queues. Retry them with penstock job retry QUEUE --all, or purge them."
+          description: >-
+            penstock health --all shows in which queues. Fix the cause and run penstock job retry QUEUE --all, or delete
+            the messages with penstock queue purge QUEUE.dead
 
       - alert: PenstockOldMessages
         expr: >-
@@ -122,7 +137,9 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "A message of {{ $labels.job }} is not done after {{ $value | humanizeDuration }}"
-          description: "penstock top --sort age shows its queue. If you delay messages for longer, raise the limit."
+          description: >-
+            penstock top --sort age shows its queue, and penstock job explain QUEUE shows why it waits. If you delay
+            messages for longer, raise the limit.
 
       - alert: PenstockQueuesOmitted
         expr: max by (job) (penstock_queues_omitted) > 0
@@ -137,14 +154,18 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The pool {{ $labels.pool }} on {{ $labels.host }} keeps restarting its workers"
-          description: "Workers are crashing, or are killed because jobs are cancelled or time out. See the pool's log."
+          description: >-
+            Workers are crashing, or are killed because jobs are cancelled or time out. Find those jobs in the pool's
+            log. Fix their task, or raise its limits.
 
       - alert: PenstockScheduleStopped
         expr: max by (job, schedule) (penstock_schedule_stopped) == 1
         labels: {severity: warning}
         annotations:
           summary: "The schedule {{ $labels.schedule }} has paused itself"
-          description: "penstock schedule show {{ $labels.schedule }} tells why."
+          description: >-
+            Fix the reason in penstock schedule show {{ $labels.schedule }}, and then run: penstock schedule resume {{
+            $labels.schedule }}
 
       - alert: PenstockNoticesFailing
         expr: penstock_notices_failing > 0
@@ -152,7 +173,8 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The broker at {{ $labels.instance }} cannot deliver {{ $value }} notices"
-          description: "penstock job notify --list tells why. All nodes need the same [notify] sections."
+          description: >-
+            penstock job notify --list tells why. If you correct [notify], do so on all nodes and restart them.
 
       - alert: PenstockClock
         expr: abs(penstock_clock_ahead_seconds) > 1
@@ -160,7 +182,9 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The clock of {{ $labels.instance }} differs from the primary's clock"
-          description: "Schedules and due times follow the clock of the primary. Synchronize the clocks."
+          description: >-
+            Schedules and due times follow the clock of the primary. Synchronize the clocks of all nodes, for example
+            with: timedatectl set-ntp true
 
       - alert: PenstockBug
         expr: >-

@@ -1,4 +1,4 @@
-"""The checklist for production has an action for each alert, and the alerts advise commands that exist."""
+"""The checklist for production has a procedure for each critical alert, and the alerts advise commands that exist."""
 
 import re
 
@@ -12,21 +12,11 @@ from penstock.cli.metrics.metrics import ALERTS
 
 RULES = {rule["alert"]: rule for group in yaml.safe_load(ALERTS.read_text())["groups"] for rule in group["rules"]}
 PAGE = (DOCS / "operating/production.md").read_text()
-ACTIONS = re.findall(r"^\| `(\w+)` \| (.+) \|$", PAGE, re.MULTILINE)
 
 
-def test_the_table_has_one_row_for_each_alert():
-    assert sorted(alert for alert, _ in ACTIONS) == sorted(RULES)
-
-
-def test_the_page_names_only_alerts_that_exist():
-    assert set(re.findall(r"\bPenstock[A-Z]\w*", PAGE)) <= RULES.keys()
-
-
-def test_the_first_five_alerts_are_the_critical_ones():
+def test_the_page_names_the_critical_alerts_and_no_others():
     critical = {alert for alert, rule in RULES.items() if rule["labels"]["severity"] == "critical"}
-    assert "The first five are critical." in PAGE
-    assert {alert for alert, _ in ACTIONS[:5]} == critical
+    assert set(re.findall(r"\bPenstock[A-Z]\w*", PAGE)) == critical
 
 
 @pytest.mark.parametrize("alert", RULES)
