@@ -102,6 +102,10 @@ def import_(options: Options, users: bool) -> None:
     import is interrupted, run it again within a day, as the same user and with the same input. Do not publish to the
     queues until the import has finished.
 
+    After an import with --users, set each password with `penstock user password NAME`, and let everybody log in to the
+    new broker. Give programs and pools new tokens, and give each schedule back to its former owner with
+    `penstock schedule give`.
+
     \b
     Example:
       penstock import < today.jsonl

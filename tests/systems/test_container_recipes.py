@@ -26,6 +26,12 @@ def read_commands(text):
     return [command.replace("HOST", "broker") for command, _ in transcript(find_block(text))]
 
 
+def read_commented_commands(name):
+    """Return the commands in the comments of a file in deploy/."""
+    text = re.sub(r"\\\n#\s*", "", (ROOT / "deploy" / name).read_text())
+    return [command.replace("HOST", "broker") for command in re.findall(r"(?m)^#   (\S.*)", text)]
+
+
 def find_inline_command(start):
     return re.search(rf"`({start}[^`]*)`", (ROOT / "docs" / PAGE).read_text())[1]
 
@@ -56,13 +62,13 @@ def remove_container(engine):
 
 
 @pytest.mark.long_except("rootless")
-def test_one_login_and_one_volume_serve_each_recipe_of_the_page_in_turn(engine):
+def test_one_login_and_one_volume_serve_each_recipe_in_turn(engine):
     engine.type(read_commands("deploy/Containerfile")[1])
     log_in(engine)
     assert engine.check_health("penstock") == "ok\n"
     remove_container(engine)
 
-    for command in read_commands("mkdir app"):
+    for command in read_commented_commands("Containerfile"):
         engine.type(command)
     engine.wait_for_log("penstock", "ready for squares")
     assert engine.type("podman exec penstock id -u") == "7470\n"
@@ -70,14 +76,16 @@ def test_one_login_and_one_volume_serve_each_recipe_of_the_page_in_turn(engine):
     assert engine.type("find app conf -readable -o -prune -false", user=STRANGER) == ""
     engine.add_file("squares.py", SQUARES.replace("x * x", "x + x"))
     engine.type("cp squares.py app")
-    engine.type(find_inline_command("penstock pool restart"))
+    engine.type("penstock pool restart")
     assert engine.type(SUBMIT) == "6\n"
     remove_container(engine)
 
-    engine.add_file("app/squares.py", SQUARES.replace("x * x", "-x * x"))
+    engine.type("rm -r app")
+    engine.add_file("squares.py", SQUARES.replace("x * x", "-x * x"))
     engine.add_file("app/Containerfile", find_block("FROM penstock").text)
     for command in read_commands("app/Containerfile"):
         engine.type(command)
+    engine.type(re.sub(r"penstock:[\d.]+", "squares", read_commands("deploy/Containerfile")[1]))
     engine.wait_for_log("penstock", "ready for squares")
     assert engine.type(SUBMIT) == "-9\n"
     assert engine.check_health("penstock") == "ok\n"
@@ -86,7 +94,7 @@ def test_one_login_and_one_volume_serve_each_recipe_of_the_page_in_turn(engine):
 
 @pytest.mark.long
 def test_a_directory_that_is_closed_to_the_user_of_the_image_gets_an_error_with_the_remedy(engine):
-    engine.type(read_commands("mkdir app")[-1].replace("./app", "./conf"))
+    engine.type(read_commented_commands("Containerfile")[-1].replace("./app", "./conf"))
     engine.wait_for_log("penstock", "the user 7470 cannot enter the working directory")
     assert "chown or chgrp" in engine.read_log("penstock")
 
@@ -95,7 +103,7 @@ def test_a_directory_that_is_closed_to_the_user_of_the_image_gets_an_error_with_
 def test_the_commands_in_the_compose_file_start_a_cluster_and_log_in(engine, request):
     text = (ROOT / "deploy/compose.yaml").read_text()
     engine.add_file("compose.yaml", text)
-    commands = re.findall(r"(?m)^#   (\S.*)", re.sub(r"\\\n#\s*", "", text))
+    commands = read_commented_commands("compose.yaml")
     if "as-root" in request.node.name:  # Follow the file's advice for Docker.
         commands = [command.replace(":U,", ":") for command in commands]
         commands.insert(1, re.search(r"`(sudo [^`]*)`", text)[1])
