@@ -102,6 +102,8 @@ class Bytes(Integer):
     def __init__(self, low: int, high: int = INTEGER_MAX) -> None:
         super().__init__(low, high)
         self.words = f"a number of bytes from {low} {'onwards' if high >= INTEGER_MAX else f'to {high}'}"
+        if high < 64 << 20:  # The usual example would be refused.
+            self.example = "1MiB"
 
     def pack(self, user_value: Any, name: str) -> Any:
         return super().pack(size_bytes(user_value, name), name)

@@ -7,7 +7,7 @@ import click
 
 from ...common.text.moments import next_moment, parse_relative_time
 from ...protocol.message_options import PROPERTIES
-from ...protocol.queue_options import BY_USER_NAME
+from ...protocol.queue_options import RETRY_OPTIONS
 from .flags import Decorated, Decorator, apply_decorators, make_flag
 from .options import raise_as_bad_parameter
 
@@ -34,9 +34,12 @@ def header_pair(value: str) -> tuple[str, str]:
     return key, text
 
 
-def message_flags(function: Decorated) -> Decorated:
-    """Add the flags for message properties to a command that publishes messages or jobs."""
-    return apply_decorators(function, _make_flags(PROPERTIES))
+def message_flags(function: Decorated, **defaults: str) -> Decorated:
+    """Add the flags for message properties to a command that publishes messages or jobs.
+
+    `defaults` has the default that the help shows for each property that the command treats in its own way.
+    """
+    return apply_decorators(function, _make_flags(PROPERTIES, **defaults))
 
 
 def schedule_flags(function: Decorated) -> Decorated:
@@ -44,7 +47,7 @@ def schedule_flags(function: Decorated) -> Decorated:
     return apply_decorators(function, _make_flags(name for name, option in PROPERTIES.items() if option.repeats))
 
 
-def _make_flags(names: Iterable[str]) -> Iterator[Decorator]:
+def _make_flags(names: Iterable[str], **defaults: str) -> Iterator[Decorator]:
     """Yield the click options --header and --key, and one option for each message property in `names`."""
     yield click.option(
         "--header",
@@ -69,5 +72,5 @@ def _make_flags(names: Iterable[str]) -> Iterator[Decorator]:
         elif name == "after":
             yield click.option("--after", multiple=True, metavar="ID", help=f"{option.help} May be repeated.")
         else:
-            # BY_USER_NAME holds the options of queues. A property that is also a queue option defaults to it.
-            yield make_flag(name, option.item_kind, option.help, "the queue's setting" if name in BY_USER_NAME else "")
+            default = "the queue's setting" if option.name in RETRY_OPTIONS else ""
+            yield make_flag(name, option.item_kind, option.help, defaults.get(name, default))

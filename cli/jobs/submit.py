@@ -10,6 +10,7 @@ import shlex
 import sys
 from array import array as Numbers  # Renamed because `array` is also the name of an option.
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final
 
@@ -103,8 +104,11 @@ def pool_flags(function: Decorated) -> Decorated:
     )
 
 
-def job_flags(function: Decorated) -> Decorated:
-    """Add all job options to a command. `options_for` converts their values to arguments for the client."""
+def job_flags(function: Decorated, **defaults: str) -> Decorated:
+    """Add all job options to a command. `options_for` converts their values to arguments for the client.
+
+    `defaults` is as for `message_flags`.
+    """
     flags: list[Decorator] = [
         click.option(
             "--array",
@@ -123,7 +127,7 @@ def job_flags(function: Decorated) -> Decorated:
             metavar="N",
             help="Cancel the unfinished jobs of this submission once N of its jobs are dead.",
         ),
-        message_flags,
+        partial(message_flags, **defaults),
         pool_flags,
         once_option,
         click.option(
@@ -173,7 +177,8 @@ def submit(
 
     With --from, one job is submitted for each row of a spreadsheet, with an argument for each column. ARGUMENTS may add
     arguments that all jobs share. An empty cell leaves its argument out. With --tasks, the task's annotations decide
-    the types of the columns. If a cell is ambiguous, nothing is submitted.
+    the types of the columns. If a cell is ambiguous, nothing is submitted. The objects of a JSON file become jobs as
+    they are, so options such as --type and --skip-totals are refused for JSON.
 
     If the queue fills up partway, the command prints the ids of the jobs that were accepted, and an error.
 
