@@ -203,11 +203,13 @@ async def _keep_client_open(settings: Mapping[str, Any] | Client) -> AsyncGenera
 def default_client() -> Client:
     """Return the client that `Task.enqueue` uses. It is thread-safe, and you do not have to close it.
 
-    The client connects on first use, and again after a fork. It finds the broker as `connect()` does, for example
-    through `PENSTOCK_ENDPOINT`, unless you have called `set_default_client`.
+    The client connects on first use, and again after a fork, although Python warns about forking with its threads. It
+    finds the broker as `connect()` does, for example through `PENSTOCK_ENDPOINT`, unless you have called
+    `set_default_client`.
 
     While the broker is down, requests raise `Timeout` within 5 seconds. If the broker stopped answering in the middle
-    of a request, the job may still have been stored, so give the job an `id` if you want to repeat the call.
+    of a request, the job may still have been stored, so give the job an `id` if you want to repeat the call. A wait for
+    a result outlasts an outage of 25 seconds.
     """
     return defaults.client()
 

@@ -10,7 +10,6 @@ import shlex
 import sys
 from array import array as Numbers  # Renamed because `array` is also the name of an option.
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final
 
@@ -127,7 +126,7 @@ def job_flags(function: Decorated, **defaults: str) -> Decorated:
             metavar="N",
             help="Cancel the unfinished jobs of this submission once N of its jobs are dead.",
         ),
-        partial(message_flags, **defaults),
+        lambda command: message_flags(command, **defaults),
         pool_flags,
         once_option,
         click.option(

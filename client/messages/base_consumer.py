@@ -186,7 +186,11 @@ class BaseConsumer[M: BaseMessage, R: BaseAckReceipt](metaclass=HidingGuesses):
         return self._ack_sender.completed
 
     def stop(self) -> None:
-        """End all iterations and waiting `receive` calls. You may call this from any thread or a signal handler."""
+        """End all iterations and waiting `receive` calls. You may call this from any thread or a signal handler.
+
+        If an output's queue is still full after that, the `with` block gives the inputs back and raises `QueueFull`. If
+        the broker has been away for 25 seconds, the block raises `Timeout`.
+        """
         self._stopped = True
         with self._lock:
             self._connection.notify()

@@ -771,10 +771,13 @@ class Producer(SyncMethods, BaseProducer[Receipt], Closing):
 
         The value may contain dataclasses, pydantic models, enums, sets, UUIDs, decimals, paths, dates, times and
         NumPy's numbers. A `timedelta` becomes seconds. pydantic writes its own models and dataclasses, with their
-        aliases, serializers and computed fields. The names of time zones go into the header `penstock.zones`.
+        aliases, serializers and computed fields. A model's excluded fields are left out, and so is a computed field
+        that raises an exception or is NaN. The names of time zones go into the header `penstock.zones`.
 
         `headers`, `key` and `options` are as for `send`. Raises `InvalidArgument` if JSON cannot represent `value`, as
-        with NaN, or if a part would be lost although its class does not declare so, as with a `SecretStr`.
+        with NaN, or if a part would be lost although its class does not declare so. That applies to a `SecretStr`, a
+        subclass under the annotation of its base class, a changed attribute that is not a field, a time zone without a
+        name, and a value that its own class would change when reading it.
         """
         try:
             body, zones = _json_encoder.encode(value)

@@ -10,7 +10,7 @@ from typing import Any
 
 import psutil
 import pytest
-from kit.examples import write_files
+from kit.examples import write_recipe
 from kit.waiting import wait_until
 
 from penstock.cli.local.processes import PENSTOCK
@@ -263,8 +263,8 @@ def test_forecasts_run_with_and_without_mpi(start: Any, mpi: bool) -> None:
 
 
 def test_the_examples_of_the_manual_work(client: Any, daemon: Any, tmp_path: Path) -> None:
-    """`tests/manual` follows the page, but does not start the task `look_up`."""
-    write_files("jobs/mpi.md", tmp_path)
+    """`tests/manual` follows the recipes, but gives the task `look_up` only one job."""
+    write_recipe("lookup.py", tmp_path)
     environment = os.environ | {"PENSTOCK_ENDPOINT": daemon.endpoint}
     command = [*PENSTOCK, "pool", "start", "--tasks=lookup", "--ranks=3", f"--state-dir={tmp_path}"]
     with subprocess.Popen(command, cwd=tmp_path, env=environment) as pool:

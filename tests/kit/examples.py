@@ -9,6 +9,7 @@ DOCS = Path(__file__).parents[2] / "docs"
 PAGES = sorted(str(path.relative_to(DOCS)) for path in DOCS.rglob("*.md"))
 # The protocol has no examples to type. tests/protocol/test_protocol_page.py compares it with the code.
 MANUAL = [page for page in PAGES if not page.startswith(("internals", "reference/protocol"))]
+RECIPES = str(DOCS.parent / "examples/recipes.md")  # Absolute, so that it stays if a test replaces DOCS.
 PART = re.compile(r"^( *)```(\w*)\n(.*?)^\1```$|^ *<!--\s(.*?)\s-->$", re.MULTILINE | re.DOTALL)
 FILE = re.compile(r"(?:#!.*\n)?# ([\w./-]+\.\w+)( \(continued\))?\n")
 NOTES = ("not run: ", "tested by ", "exit ", "background")  # these comments describe the block that follows them
@@ -80,3 +81,9 @@ def write_file(block, directory):
 def write_files(page, directory):
     """Write all files of a page into a directory."""
     return [path for block in blocks(page) if block.is_run and (path := write_file(block, directory))]
+
+
+def write_recipe(name, directory):
+    """Write one file of the recipes into a directory, and return its path."""
+    (block,) = [block for block in blocks(RECIPES) if block.text.startswith(f"# {name}\n")]
+    return write_file(block, directory)

@@ -5,7 +5,7 @@ import sys
 from importlib import import_module
 
 import pytest
-from kit.examples import write_files
+from kit.examples import write_files, write_recipe
 
 from penstock.testing import Broker, simulate
 
@@ -54,6 +54,7 @@ def nobody_is_paid_twice_and_who_was_not_is_named():
 
 def test_side_effects_happen_as_often_as_the_page_says(tmp_path, monkeypatch):
     write_files("jobs/side-effects.md", tmp_path)
+    write_recipe("payouts.py", tmp_path)
     monkeypatch.syspath_prepend(tmp_path)
     for name, text in (("reminded.py", REMINDED), ("paid.py", PAID)):
         (tmp_path / name).write_text(text)
@@ -82,7 +83,7 @@ def test_an_idempotency_key_fixes_the_simulated_shop(tmp_path):
     (shop,) = write_files("messaging/simulating.md", tmp_path)
     fixed = shop.read_text().replace("booked = []", "booked = {}").replace("sorted(booked)", "sorted(booked.values())")
     fixed = fixed.replace("charge(order)", "charge(order, key)").replace("booked.append(order)", "booked[key] = order")
-    shop.write_text(fixed.replace("charge(message.arguments)", "charge(message.arguments, message.id)"))
+    shop.write_text(fixed.replace("charge(message.arguments)", "charge(message.arguments, message.idempotency_key)"))
     simulate(shop, seeds=30)
 
 

@@ -1,10 +1,11 @@
-"""The client of docs/messaging/any-language.md survives the loss of the primary, and does nothing twice."""
+"""The client of examples/recipes.md does what docs/messaging/any-language.md shows, and does nothing twice."""
 
 import runpy
 
 import pytest
 import zmq
-from kit.examples import write_files
+from kit.examples import write_recipe
+from kit.reader import Reader
 
 import penstock
 from penstock.cli.local.private_cluster import PrivateCluster
@@ -13,8 +14,14 @@ from penstock.cli.local.private_daemon import PrivateDaemon
 pytestmark = pytest.mark.slow
 
 
+def test_a_reader_can_follow_the_page_with_the_client(tmp_path):
+    with Reader(tmp_path) as reader:
+        write_recipe("tiny_client.py", tmp_path / "project")
+        reader.follow("messaging/any-language.md")
+
+
 def test_the_primary_dies_before_its_reply_to_each_request_is_read(tmp_path):
-    (path,) = write_files("messaging/any-language.md", tmp_path)
+    path = write_recipe("tiny_client.py", tmp_path)
     doomed, killed = {"append", "pull", "ack"}, []
 
     class Unlucky(runpy.run_path(str(path))["Client"]):
@@ -51,7 +58,7 @@ def test_requests_after_ctrl_c_get_their_own_replies(tmp_path, monkeypatch):
         monkeypatch.undo()
         raise KeyboardInterrupt
 
-    (path,) = write_files("messaging/any-language.md", tmp_path)
+    path = write_recipe("tiny_client.py", tmp_path)
     with PrivateDaemon() as daemon:
         client = runpy.run_path(str(path))["Client"](daemon.endpoint)
         client.request("create", name="mail", kind="queue")
@@ -66,7 +73,7 @@ def test_requests_after_ctrl_c_get_their_own_replies(tmp_path, monkeypatch):
 
 
 def test_a_token_logs_in(tmp_path):
-    (path,) = write_files("messaging/any-language.md", tmp_path)
+    path = write_recipe("tiny_client.py", tmp_path)
     with PrivateDaemon("[security]\nauth = true\n") as daemon:
         address, password = ((daemon.data / name).read_text().strip() for name in ("address", "admin.login"))
         with penstock.connect(address, user="admin", password=password) as admin:

@@ -3,22 +3,23 @@
 import re
 
 import pytest
-from kit.examples import DOCS, MANUAL, PART, blocks, page_test
+from kit.examples import DOCS, MANUAL, PART, RECIPES, blocks, page_test
 from kit.project import ROOT
 from kit.reader import Reader, missing_line
 from manual.pages import has_examples
 
 WIDTH = 88  # characters that fit into a code block of the site on a laptop
+RECIPES_CASE = pytest.param(RECIPES, id="recipes.md")
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("page", [page for page in MANUAL if has_examples(page)])
+@pytest.mark.parametrize("page", [*filter(has_examples, MANUAL), RECIPES_CASE])
 def test_a_reader_can_follow_the_page(page, tmp_path):
     with Reader(tmp_path) as reader:
         reader.follow(page)
 
 
-@pytest.mark.parametrize("page", MANUAL)
+@pytest.mark.parametrize("page", [*MANUAL, RECIPES_CASE])
 def test_the_examples_of_a_page_are_found_and_fit_on_the_screen(page):
     prose = PART.sub("", (DOCS / page).read_text())
     assert re.findall(r"\n\n {4,}\S.*", prose) == [], "put code between ``` lines, with its language"

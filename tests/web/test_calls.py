@@ -14,7 +14,7 @@ from urllib.parse import urlsplit
 import httpx2
 import numpy as np
 import pytest
-from kit.examples import blocks, transcript
+from kit.examples import RECIPES, blocks, transcript
 from kit.reader import missing_line
 from kit.waiting import wait_until
 from starlette.testclient import TestClient
@@ -283,7 +283,8 @@ def test_the_example_of_the_manual_serves_a_real_model(
 
     texts = [f"Order {number} is {'very ' * (number % 3)}late" for number in range(64)]
     expected = encode(texts)
-    module, console = [block for block in blocks("integrations/http.md") if block.note("tested by ")]
+    # These are the blocks of examples/recipes.md that name this file.
+    module, console = [block for block in blocks(RECIPES) if block.note("tested by ") == "tests/web/test_calls.py"]
     (tmp_path / "embedding.py").write_text(module.text)
     (tmp_path / "key").write_text(f"Authorization: Bearer {KEY}\n")
     operator.create_queue("embed")

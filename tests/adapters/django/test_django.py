@@ -18,7 +18,7 @@ from pathlib import Path
 import psutil
 import pytest
 from kit.django_project import MANAGE, start_pool
-from kit.examples import blocks, commands
+from kit.examples import blocks, commands, write_recipe
 from kit.postgres import postgres
 from kit.waiting import wait_for_log, wait_until
 
@@ -31,6 +31,7 @@ pytestmark = [
 
 
 def test_the_tests_of_the_page_and_of_the_adapter_pass(project):
+    write_recipe("shop/tests.py", project.directory)  # From examples/recipes.md.
     project.write("shop/test_adapter.py", Path(__file__).with_name("shop_tests.py").read_text())
     assert "Ran 16 tests" in project.run(*MANAGE, "test", "--exclude-tag", "long").stderr
 

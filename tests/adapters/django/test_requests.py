@@ -10,7 +10,7 @@ from uuid import uuid4
 
 import pytest
 from kit.django_project import MANAGE, start_pool
-from kit.examples import write_files
+from kit.examples import write_files, write_recipe
 from kit.postgres import postgres
 from kit.waiting import wait_for_log, wait_until
 
@@ -445,4 +445,5 @@ WITH_ASYNCPG = """
 
 def test_the_fastapi_page_enqueues_after_the_commit_and_a_test_shares_its_engine(desk, new_database):
     write_files("integrations/fastapi.md", desk.directory)
+    write_recipe("orders.py", desk.directory)
     desk.python(WITH_ASYNCPG, DATABASE="postgresql+asyncpg://{USER}@/{NAME}?host={HOST}".format(**new_database()))
