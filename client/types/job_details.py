@@ -6,7 +6,7 @@ from typing import Any
 
 from ...common.errors import NotFound, ProtocolError
 from ...protocol import values
-from ...protocol.headers import COMMAND, FROM, select_user_headers
+from ...protocol.headers import COMMAND, select_user_headers
 from ...protocol.job_needs import Needs
 from ...protocol.job_status import JobStatus, status_in
 from ...protocol.reuse import INPUTS, SAVED_TYPES
@@ -248,7 +248,7 @@ class JobDetails:
             code=body["code"] or None,
             trace_id=trace_id(body["headers"]),
             size=body["size"],
-            arguments=decode_arguments(body["body"], not body["task"] and FROM not in (body["headers"] or ())),
+            arguments=value_of(body["body"]),
             history=tuple(JobStep(**step) for step in body["history"]),
             runs=tuple(map(JobRun.from_body, body["runs"])),
             dependents=tuple(array_id(name, [(first, count)]) for name, first, count in body["dependents"]),
@@ -258,12 +258,6 @@ class JobDetails:
 
 def _decode_line(line: str | bytes) -> str:
     return line.decode(errors="replace") if isinstance(line, bytes) else line
-
-
-def decode_arguments(data: bytes | None, is_message: bool) -> Any:
-    """Decode a job's body. A plain message of one character stays as it is, although it is also a packed number."""
-    is_character = data is not None and len(data) == 1 and b" " <= data <= b"~"
-    return data if is_character and is_message else value_of(data)
 
 
 def value_of(data: bytes | None) -> Any:

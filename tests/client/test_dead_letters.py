@@ -88,10 +88,3 @@ def test_a_retry_of_offsets_respects_the_limit_the_retention_and_an_empty_list(c
 def test_a_dead_letter_needs_no_pool(client):
     reasons = [reason.text for reason in client.job("news.dead/0").explain()]
     assert reasons == ["it is a dead letter of news, and stays until you retry or delete it"]
-
-
-def test_a_message_of_one_character_is_not_described_as_a_number(client):
-    client.create_queue("mixed")
-    client.producer("mixed").send(b"7").wait()
-    client.submit("mixed", 55)
-    assert [client.job(f"mixed/{offset}").describe().arguments for offset in (0, 1)] == [b"7", 55]

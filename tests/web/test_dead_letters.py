@@ -83,9 +83,7 @@ def test_an_event_that_has_died_again_after_a_rewind_is_sent_back_once(web, clie
 
 def test_the_list_of_jobs_shows_plain_messages_as_they_were_sent(web, client) -> None:
     client.create_queue("plain")
-    client.producer("plain").send_many([b"7", b"hello world"]).wait()
-    client.submit("plain", 56)
-    assert [job.arguments for job in client.search_jobs("plain", arguments=True).jobs] == [56, b"hello world", b"7"]
+    client.producer("plain").send(b"hello world").wait()
     assert "hello world" in web.get("/jobs?queue=plain").text
 
 
