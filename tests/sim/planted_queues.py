@@ -61,8 +61,8 @@ def _(right, *args):
     f"{COMMANDS}.redrive._letters_of_group",
     feature="dead letters of groups",
 )
-def _(right, state, topic, group, limit):
-    return [letter for name in topic.groups for letter in right(state, topic, name, limit)]
+def _(right, state, topic, command):
+    return [letter for name in topic.groups for letter in right(state, topic, command._replace(group=name))]
 
 
 @plant(
