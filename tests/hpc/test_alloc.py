@@ -28,14 +28,13 @@ def desk(site: Site) -> Iterator[Desk]:
 
 
 def test_the_guide_leads_to_nodes_on_demand(desk: Desk) -> None:
-    add, (agent, _), submit, listed, explain = examples("test_alloc.py")
+    add, (agent, _), submit, listed, explain, gpu = examples("test_alloc.py")
     as_shown(add, desk.type)
     with desk.running(f"{agent} --every 1s") as log:
         assert as_shown(submit, desk.type).count(" m on n") == 16, log.read_text()
         assert as_shown(listed, desk.type).startswith("waves\tactive\t")
         assert "no_work" in as_shown(explain, desk.type)
-        gpu = "--time 4h --gpus 4 --setup 'module load cuda' -- --partition=gpu"
-        desk.type(f"penstock alloc add gpu --queue waves --tasks waves {gpu}")
+        as_shown(gpu, desk.type)
         assert "module load cuda" in desk.type("penstock alloc script gpu")
         desk.type("penstock alloc delete gpu --now --yes")
         desk.type("penstock alloc delete waves --now --yes")

@@ -13,7 +13,7 @@ from hpc.alloc_desk import PAGE, as_shown, examples
 from hpc.gated import collective, plain, saving
 from hpc.site import Site
 from hpc.wide import fails, hosts, listens, slow, spread
-from kit.examples import commands, write_files
+from kit.examples import write_files
 from kit.waiting import wait_until
 
 from penstock.client import Job, connect
@@ -37,7 +37,6 @@ class Desk:
         (site.home / "gated.py").write_text((HERE / "gated.py").read_text())
         (self._serve, _), *steps = examples("test_pools.py")
         self.serve()
-        site.ok("head", next(line for line in commands("operating/security.md") if "admin.login" in line))
         first = [line for line, _ in steps].index(SUBMIT)
         for step in steps[:first]:
             self.follow(step)
