@@ -42,7 +42,8 @@ NOT_DATA = {
     "job_figures changes stopping touched_queues unsaved_queues touched_tables touched_sessions unseen_queues events "
     "groups_to_wake queues_with_ended_jobs rows_to_wake timers work children sizes_cache unmeasured "
     "term_ms firsts_of_term uncounted_bytes",
-    "queue": "store id deleted rate_limiter clock bytes dropped holes has_properties totals_at_load next_group_id",
+    "queue": "store id deleted rate_limiter clock bytes dropped holes has_properties totals_at_load next_group_id "
+    "letter_counts",
 }
 # The fields that an export lacks, by the first word of their object's name. The page on the format lists them.
 COUNTERS = "created_ms", "bytes", "done", "dead"
