@@ -9,11 +9,12 @@ function, so most bugs call that with wrong arguments or change what it returns,
 needs several wrong functions is several `plant` with one name.
 """
 
+import warnings
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from pkgutil import resolve_name
-from types import FunctionType
+from types import CodeType, FunctionType
 from typing import Any, NamedTuple
 
 Function = Callable[..., Any]
@@ -59,12 +60,18 @@ def _replaced(name: str, wrong: Function) -> Iterator[None]:
     key = f"planted in {name}"
     module[key] = partial(wrong, right)
     # The code is exchanged and not the function, since other modules and tables hold the function itself.
-    function.__code__ = _call_wrong.__code__.replace(co_names=(key,))
+    _exchange_code(function, _call_wrong.__code__.replace(co_names=(key,)))
     try:
         yield
     finally:
-        function.__code__ = code
+        _exchange_code(function, code)
         del module[key]
+
+
+def _exchange_code(function: FunctionType, code: CodeType) -> None:
+    # Python warns when a generator gets a plain function's code. Here that code returns a generator all the same.
+    with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
+        function.__code__ = code
 
 
 def function_of(name: str) -> FunctionType:
