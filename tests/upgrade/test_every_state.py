@@ -147,6 +147,8 @@ def test_every_kind_of_state_survives(tmp_path, monkeypatch):
         run("import", "--users", input=exported.stdout)
         with penstock.connect() as client:
             after = seen(client)
+            for found in before, after:  # Its keys hold the ids of queues, which an import assigns anew.
+                del found["table penstock.saved"]["bytes"]
             lost = [
                 each
                 for name in sorted((before.keys() | after.keys()) - NOT_COMPARED)
