@@ -202,6 +202,14 @@ def is_confirmed(form: FormData) -> bool:
     return CONFIRMED in form
 
 
+def read_number(form: FormData, name: str) -> int:
+    """Return the non-negative integer that a page has put into a hidden field. Raise InvalidArgument otherwise."""
+    text = str(form.get(name, ""))
+    if not (text.isascii() and text.isdecimal() and len(text) < 19):
+        raise InvalidArgument(f"the field {name} is not a number", "use the buttons of the page")
+    return int(text)
+
+
 async def run_bulk_action(view: View, work: Work) -> Done:
     """Return the result of a bulk action if it finishes quickly, or raise PenstockError if it fails quickly.
 

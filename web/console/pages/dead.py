@@ -12,7 +12,7 @@ from ....client.types.job_ids import array_id, merge_spans
 from ....common.errors import InvalidArgument, visible
 from ....protocol.queue_options import QUEUE, TOPIC
 from ..bodies import BYTES_MAX, preview_message
-from ..page import Done, action, page
+from ..page import Done, action, page, read_number
 from ..templates import counted
 from ..view import View
 
@@ -73,8 +73,8 @@ async def retry(view: View, form: FormData, name: str) -> Done:
     info = await view.client.describe(name)
     group = str(form.get("group", "")) or None
     cause = str(form["cause"]) if "cause" in form else None
-    position: int | None = _read_position(form, "first")
-    end = _read_position(form, "end")
+    position: int | None = read_number(form, "first")
+    end = read_number(form, "end")
 
     selected = retried = 0
     while position is not None and position < end:
@@ -92,13 +92,6 @@ async def retry(view: View, form: FormData, name: str) -> Done:
     if retried < selected:
         text += f" {selected - retried:,} stayed, because the original message or its group is gone."
     return Done(text)
-
-
-def _read_position(form: FormData, field: str) -> int:
-    text = str(form.get(field, ""))
-    if not (text.isascii() and text.isdecimal() and len(text) < 19):
-        raise InvalidArgument(f"{field} is not the position of a dead letter", "use the buttons of the page")
-    return int(text)
 
 
 async def _retry_runs(view: View, info: Any, runs: Sequence[LetterRun]) -> int:

@@ -21,7 +21,7 @@ from ....protocol.queue_options import QUEUE
 from ...plain import convert_top_level, json_text
 from ...workers import run_conversion
 from ..bodies import LINE_MAX, body_text, value_text
-from ..page import Done, Question, action, is_confirmed, page, router, run_bulk_action, view_of
+from ..page import Done, Question, action, is_confirmed, page, read_number, router, run_bulk_action, view_of
 from ..templates import counted, cut
 from ..view import View
 from ..works import Work
@@ -202,8 +202,8 @@ async def _act_on_all(view: View, form: FormData, verb: str, queue: str) -> Done
     """Ask about all jobs that match the filters, and then act on them. Jobs that are newer than the question stay."""
     job_filter = parse_filter({name: str(value) for name, value in form.items()})
     if is_confirmed(form):
-        end = _read_number(form, "end")
-        total = _read_number(form, "total")
+        end = read_number(form, "end")
+        total = read_number(form, "total")
     else:
         end = (await view.client.describe(queue)).next
         counts, is_complete = await _count_targets(view, verb, queue, job_filter, end)
@@ -213,13 +213,6 @@ async def _act_on_all(view: View, form: FormData, verb: str, queue: str) -> Done
 
     batches = _act_on_matches(view, verb, queue, job_filter, end)
     return await run_bulk_action(view, Work(f"{ACTIONS[verb]} {queue}", batches, total, OUTCOMES[verb]))
-
-
-def _read_number(form: FormData, name: str) -> int:
-    try:
-        return int(str(form.get(name)))
-    except ValueError as error:
-        raise InvalidArgument(f"the field {name} is not a number", "use the buttons of the page") from error
 
 
 async def _count_targets(
@@ -257,7 +250,7 @@ async def ask_about_array(view: View, form: FormData, verb: str, id: str) -> Que
     statuses = await jobs.statuses()
     counts = {target: sum(statuses.get(status, 0) for status in SEARCHED[target]) for target in TARGETS[verb]}
     total = sum(counts.values())
-    if is_confirmed(form) and ("asked" not in form or total <= _read_number(form, "asked")):
+    if is_confirmed(form) and ("asked" not in form or total <= read_number(form, "asked")):
         return None
     question = _make_question(verb, jobs.queue, Counter(counts))
     return question and question._replace(fields={"asked": total})
