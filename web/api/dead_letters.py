@@ -58,7 +58,7 @@ class Letter:
 async def list_dead_letters(
     name: QueueName, client: Caller, limit: Limit = 100, after: Offset | None = None, cause: Cause = None
 ) -> Response:
-    """List a queue's dead letters with their bodies and errors, oldest first. `cause` selects those of one cause."""
+    """List a queue's dead letters with their bodies and errors, oldest first. `cause` filters them by cause."""
     await describe_as(client, name, QUEUE)
     return await _respond(client, name, None, cause, after, limit)
 
@@ -67,7 +67,7 @@ async def list_dead_letters(
 async def list_dead_letters_of_group(
     name: QueueName, group: Name, client: Caller, limit: Limit = 100, after: Offset | None = None, cause: Cause = None
 ) -> Response:
-    """List a group's dead letters with their bodies and errors, oldest first. `cause` selects those of one cause."""
+    """List a group's dead letters with their bodies and errors, oldest first. `cause` filters them by cause."""
     return await _respond(client, name, group, cause, after, limit)
 
 

@@ -49,7 +49,9 @@ async def _list_letters(view: View, info: Any, group: str | None) -> dict[str, A
         "total": causes.counts.total(),
         "matches": causes.counts.total() if cause is None else causes.counts[cause],
         "end": causes.end,
-        "letters": [(DeadLetter.from_message(it), it.queue, preview_message(it)) for it in messages],
+        "letters": [
+            (DeadLetter.from_message(message), message.queue, preview_message(message)) for message in messages
+        ],
         "may_retry": view.may("group_retry" if info.kind == TOPIC else "job_retry", info.name),
     }
 

@@ -157,11 +157,11 @@ async def _peek_messages(view: View, name: str) -> list[tuple[int, str, str]]:
     if not view.may("peek", name):
         return []
     messages = await view.client.peek(name, limit=NEXT_MESSAGES, max_bytes=BYTES_MAX)
-    return [(it.offset, str(it.all_headers.get(TASK, "")), preview_message(it)) for it in messages]
+    return [(message.offset, str(message.all_headers.get(TASK, "")), preview_message(message)) for message in messages]
 
 
 async def _has_dead_messages(view: View, info: QueueInfo) -> bool:
-    """Return whether the oldest dead letter of a queue is a plain message, as those of a handler are, and no job."""
+    """Return whether the oldest dead letter of a queue is a plain message, such as an event, rather than a job."""
     if not info.dead_letters or not view.may("peek", info.name) or not view.client._connection.lists_dead_letters:
         return False
     reader = view.client._new_closed_consumer(info.name, "")
