@@ -238,6 +238,8 @@ class Interrupted(PenstockError):
     The job starts again, perhaps in another pool, and finds what it has stored with `CurrentJob.save`. A job that is
     interrupted three times without saving anything in between becomes a dead letter. In a batch task, raising it
     interrupts all jobs of the call, and returning it in the list of results interrupts one job.
+
+    The end of an allocation also counts as an interruption, but stopping a pool does not.
     """
 
     def __init__(self, message: str = "the task has given the job back", hint: str = "") -> None:

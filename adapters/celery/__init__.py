@@ -28,7 +28,8 @@ These things also differ from Redis or RabbitMQ:
   quickly.
 - As with Redis, the callbacks of `result.then(...)` run while the same thread waits in a `get`, or in the background
   under gevent.
-- A task that runs twice counts only once towards its chord.
+- A task that runs twice counts only once towards its chord. An unfinished chord is forgotten after 30 days.
+- `celery purge` also removes the tasks that wait for an `eta` or a `countdown`.
 - `penstock job cancel` cancels a task, but only the sending process finds out, and only with Penstock as the result
   backend. Prefer `result.revoke()`.
 - An expired task waits for a worker, which marks it as revoked.

@@ -102,7 +102,12 @@ def web(
     in. The web server has no rights of its own: each request runs with the rights of its sender.
 
     After you renew the TLS certificate, send SIGHUP. Open connections continue, and new connections use the new
-    certificate.
+    certificate. The server answers in HTTP/1.1, and keeps an idle connection open for 10 minutes. /healthz and /readyz
+    also accept HEAD and OPTIONS. The link that `penstock up` prints survives restarts.
+
+    With --behind-proxy, the server trusts the last address in X-Forwarded-For. With --root-path, it always trusts a
+    proxy on the same machine. Behind two proxies, the second must pass on the address from the first (real_ip_header in
+    nginx).
 
     \b
     Example:

@@ -177,8 +177,14 @@ def result(
     stderr. The exit code is 1 if a job failed, and 6 if a job has not finished yet. JSON has no NaN or infinity, so
     these are printed as the strings "nan", "inf" and "-inf".
 
-    The result of a command has up to 16 MiB of its stdout and of its stderr. For more, the exit code is 7. --output
-    prints the saved output byte for byte, even if the command has failed.
+    The result of a command has up to 16 MiB of its stdout and of its stderr. It has less with a lowered max_message or
+    max_value, and bytes that are not UTF-8 become U+FFFD. For more output, the exit code is 7, and Python raises
+    TooLarge. A table leaves that cell empty, and gives the reason in the column error; --csv and --parquet still save
+    the table. In a result queue or raw msgpack, the result has its start and end, and the key penstock.shortened.
+
+    --output prints the saved output byte for byte, even if the command has failed. That is up to 1 GiB of each stream,
+    or any size after `job run --keep-output` or --wait, if it fits into max_value and the pool's temporary directory.
+    Of more, it prints the start and the end, and exits with an error. Let such a command write to a file.
 
     With --csv, writes one row per job with its status, error, run time in seconds, host, arguments, result, the
     version of the code that ran it, and its pool, rank, start, end, CPU time and peak memory. Failed and unfinished

@@ -689,6 +689,9 @@ class Producer(SyncMethods, BaseProducer[Receipt], Closing):
     `can_send`. If you send between receiving a message and acknowledging it, the client repeats refused messages, and
     the ack waits for them. Any other refusal that you do not look at is logged.
 
+    A script whose messages were not stored exits with code 1. A refusal that the script has caught does not count, and
+    neither does a single taken id. A child process fails only itself.
+
     This also holds for sends from other threads, tasks and clients of the process. If a thread or task that receives no
     messages sends to a queue that stores nothing for 25 seconds, the refusal is final, and the acks that have waited
     become releases. From then on, such sends of the client to that queue wait for their answer, and raise a refusal.

@@ -28,19 +28,21 @@ OF_QUEUES: Final = "max_message", "max_failures", *RETRY_DELAYS
 SENTENCES: Final = {
     "Tasks": {
         "queue": 2, "time_limit": 1, "ranks": 2, "concurrency": 1, "validate": 1, "bundle": 1, "typed": 1,
-        "rate": 1, "files": 2, "positional": 2, "retry_on": 2, "max_failures": 2, "cores": 1,
+        "rate": 1, "positional": 2, "retry_on": 2, "max_failures": 2, "cores": 1,
     },
     "Jobs": {"due": 1, "tenant": 1, "after": 1, "if_exists": 5, "create": 1},
     "Job arrays": {"needs": 1, "once": 2},
     "Queues": {
-        "retry_backoff": 1, "rate": 1, "result_ttl": 3, "keep_results": 2, "unique": 2, "max_kept_arguments": 3,
-        "fair_by": 1,
+        "retry_backoff": 1, "rate": 1, "unique": 2, "max_kept_arguments": 3, "fair_by": 1,
     },
     "Tables": {"max_rows": 1, "max_bytes": 1},
-    "Producers": {"linger": 2},
-    "Consumers": {"queue": 1, "start": 1, "tasks": 1, "prefetch": 2},
-    "Clients": {"user": 1, "retry_for": 3, "name": 1, "tracing": 1},
 }  # fmt: skip
+# The options of these functions apply nowhere else, so the page only names them.
+OF_ONE_FUNCTION: Final = {
+    "Client.producer": penstock.Client.producer,
+    "Client.consumer": penstock.Client.consumer,
+    "connect": penstock.connect,
+}
 HELP_WIDTH: Final = 88
 FIRST: Final = ("task", "Task", "connect", "Client", "Job", "JobArray", "Table", "Broker")  # these open their pages
 
@@ -150,22 +152,23 @@ def _option_sections() -> Iterator[tuple[str, str, dict[str, str]]]:
         "`True`, or the most jobs in one call. The function takes a list with the arguments of many jobs, and returns "
         "a list with a result or an exception for each job."
     )
-    tasks["reuse"] = '`True`, or the greatest age of a result, such as `"30d"`, to [reuse results](reuse.md).'
+    tasks |= dict.fromkeys(
+        ("reuse", "files", "version"), "Whether and when [results are reused](../executors/reuse.md)."
+    )
     yield "Tasks", "Pass these to `@penstock.task(...)`.", tasks
 
     jobs = read_options(JobOptions) | dict.fromkeys(OF_TASKS, "As for [a task](#tasks).")
     yield "Jobs", "Pass these to `task.options(...)` or `client.submit(...)`.", jobs
     yield "Job arrays", "`submit_many` takes the options of jobs except `id`, and these.", read_options(ArrayOptions)
-    yield "Queues", "Pass these to `client.create_queue(...)` or `client.configure(...)`.", read_options(QueueOptions)
+
+    queues = read_options(QueueOptions) | dict.fromkeys(
+        ("result_ttl", "keep_results"), "[How long results stay](limits.md#how-long-results-stay)."
+    )
+    yield "Queues", "Pass these to `client.create_queue(...)` or `client.configure(...)`.", queues
 
     topics = read_options(TopicOptions) | dict.fromkeys((*OF_QUEUES, "ordered_by"), "As for [a queue](#queues).")
     yield "Topics", "Pass these to `client.create_topic(...)`. Retention does not wait for slow groups.", topics
     yield "Tables", "Pass these to `client.create_table(...)`.", read_options(TableOptions)
-
-    introduction = "Pass these to `client.producer(...)`. `help(penstock.Producer.send)` has the options of a message."
-    yield "Producers", introduction, read_options(penstock.Client.producer)
-    yield "Consumers", "Pass these to `client.consumer(...)`.", read_options(penstock.Client.consumer)
-    yield "Clients", "Pass these to `penstock.connect(...)`.", read_options(penstock.connect)
 
 
 def options_page() -> str:
@@ -177,6 +180,10 @@ def options_page() -> str:
             names = [name for name in options if options[name] == text]
             meaning = _shorten(text, SENTENCES.get(title, {}).get(names[0]))
             page += f"| `{'`, `'.join(names)}` | {meaning} |\n"
+
+    page += "\n## Other functions\n\n| explained by | options |\n|---|---|\n"
+    for function, documented in OF_ONE_FUNCTION.items():
+        page += f"| `help(penstock.{function})` | `{'`, `'.join(read_options(documented))}` |\n"
     return page
 
 

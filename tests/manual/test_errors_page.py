@@ -91,7 +91,7 @@ def test_the_page_has_every_public_exception_and_no_other():
 
 
 def test_the_page_says_which_exceptions_cannot_be_imported():
-    flagged = {name for row in read_rows("Exceptions") if "cannot import" in row[2] for name in find_code(row[0])}
+    flagged = {name for row in read_rows("Exceptions") if "cannot import" in row[1] for name in find_code(row[0])}
     assert flagged == ERRORS.keys() - find_exceptions(penstock).keys()
 
 

@@ -114,6 +114,7 @@ def test_the_page_of_options_is_complete_and_up_to_date(reference):
     assert page == reference["options_page"](), "run `make docs-options`"
 
     sections = dict(part.split("\n", 1) for part in page.split("\n## ")[1:])
+    other_functions = sections.pop("Other functions")
     columns = {title: "".join(re.findall(r"^\| (`.*?) \|", text, re.M)) for title, text in sections.items()}
     listed = {title: set(re.findall(r"\w+", column)) for title, column in columns.items()}
     assert listed == {
@@ -123,8 +124,11 @@ def test_the_page_of_options_is_complete_and_up_to_date(reference):
         "Queues": QueueOptions.__annotations__.keys(),
         "Topics": TopicOptions.__annotations__.keys(),
         "Tables": TableOptions.__annotations__.keys(),
-        "Producers": parameters_of(penstock.Client.producer),
-        "Consumers": parameters_of(penstock.Client.consumer),
-        "Clients": parameters_of(penstock.connect),
+    }
+    rows = re.findall(r"^\| `help\(penstock\.(\S+)\)` \| (.*) \|$", other_functions, re.M)
+    assert {function: set(re.findall(r"\w+", names)) for function, names in rows} == {
+        "Client.producer": parameters_of(penstock.Client.producer),
+        "Client.consumer": parameters_of(penstock.Client.consumer),
+        "connect": parameters_of(penstock.connect),
     }
     assert all(counts.keys() <= listed[title] for title, counts in reference["SENTENCES"].items())

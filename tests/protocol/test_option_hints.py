@@ -354,7 +354,7 @@ def test_a_name_in_the_page_for_switchers_gets_its_translation(names, capsys, na
     assert any(word in hint for word in words for (hint,) in filter(None, hints)), answers
 
 
-@pytest.mark.parametrize("row", read_rows("docs/jobs/commands.md", "GNU parallel"), ids=lambda row: row[0])
+@pytest.mark.parametrize("row", read_rows("examples/recipes.md", "GNU parallel"), ids=lambda row: row[0])
 def test_an_option_of_gnu_parallel_gets_the_translation_of_the_manual(names, capsys, row):
     option_lists = [code for code in find_code(row[0]) if code.startswith("-")]
     expected = re.findall(r"--[a-z-]+", " ".join(find_code(row[1]))) or find_code(row[1])

@@ -64,10 +64,10 @@ async def call(
 
     The job has one attempt unless you set `max_failures`, and `wait_ms` is 30,000 by default. If you disconnect or the
     time is up, a waiting job is cancelled, and a running job finishes, so that its worker keeps its loaded model. The
-    result is not kept.
+    result is not kept. The job stays in the broker only with status 500, or if it fails after status 504.
 
-    With an `Idempotency-Key`, the job is neither cancelled nor deleted. A repeated request waits for the same job, and
-    gets its result for as long as the queue keeps it.
+    With an `Idempotency-Key`, the job is neither cancelled nor deleted. A repeated request waits for the same job, at
+    any server and with any `wait_ms`. It gets the result for as long as the queue keeps it, and then status 500.
 
     The broker counts a call with refused arguments as done. During a deploy, a refused call goes to a running pool with
     another version of the task, if that version may accept it.

@@ -1,4 +1,9 @@
-"""The HTTP API of Penstock, for jobs, messages, tables, schedules and users."""
+"""The HTTP API of Penstock, for jobs, messages, tables, schedules and users.
+
+Each queue that a running pool serves has its own routes `/call` and `/jobs`, if you may push to it. Their schemas leave
+out the defaults of parameters, and describe a batch task by its `validate` function. During a deploy, they describe the
+pool that has started last. The digits of a number such as `1.10` reach the task in the header `penstock.digits`.
+"""
 
 import asyncio
 from typing import Any, Final
