@@ -14,6 +14,7 @@ from pathlib import Path
 import psutil
 import pytest
 from hypothesis import HealthCheck, settings
+from hypothesis.internal.conjecture import providers
 from kit.random_steps import SEARCH
 
 gc.set_threshold(10_000)  # With Python's default, collections take a twentieth of the time of the tests.
@@ -31,6 +32,10 @@ settings.register_profile(
     "search", max_examples=3000, deadline=None, print_blob=True, suppress_health_check=[HealthCheck.too_slow]
 )
 settings.load_profile("search" if SEARCH else "fixed")
+if not SEARCH:
+    # Hypothesis also draws constants from each module of the project that happens to be imported. Then the examples
+    # would depend on the other tests of a run, and each process would parse a thousand files. No setting prevents that.
+    providers._get_local_constants = providers.Constants
 
 # Tests that CI may skip, by name, with the reason.
 NO_HISTORY = "a shallow clone does not have the earlier releases"

@@ -25,6 +25,8 @@ from log_queue import (
 )
 from penstock.cli.local.private_daemon import PrivateDaemon
 
+pytestmark = pytest.mark.slow
+
 _numbers = count()
 
 
@@ -61,7 +63,6 @@ def other(client: Client) -> str:
 # -- topics ------------------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 def test_create_topic_new(client: Client, missing: str) -> None:
     assert client.create_topic(missing) is True
     assert missing in client.list_topics()
@@ -141,7 +142,6 @@ def producer(broker: str, topic: str, other: str) -> Iterator[Producer]:
     producer.stop()
 
 
-@pytest.mark.slow
 def test_enqueue(producer: Producer, client: Client, topic: str) -> None:
     reader = client.register_consumer(topic)
     assert producer.can_send()
@@ -155,7 +155,6 @@ def test_enqueue_no_topic(producer: Producer, client: Client) -> None:
     assert "nowhere" not in client.list_topics()
 
 
-@pytest.mark.slow
 def test_enqueue_no_producer(producer: Producer, client: Client, topic: str) -> None:
     reader = client.register_consumer(topic)
     assert producer.send(topic, "hello", producer_id=999_999) is False
@@ -181,7 +180,6 @@ def test_a_topic_without_registration_is_named(broker: str, topic: str) -> None:
         assert consumer.get_next() is None
 
 
-@pytest.mark.slow
 def test_only_text_is_sent_and_everything_is_read(producer: Producer, broker: str, topic: str) -> None:
     assert producer.send(topic, 5) is False  # type: ignore[arg-type]
     assert isinstance(producer.error, Invalid)
@@ -201,7 +199,6 @@ def test_a_producer_that_was_stopped_sends_nothing(producer: Producer, topic: st
         producer.register(topic)
 
 
-@pytest.mark.slow
 def test_a_broker_that_is_gone_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
     with PrivateDaemon() as daemon:
         producer, consumer = Producer(daemon.endpoint, "news"), Consumer(daemon.endpoint, "news")
@@ -258,7 +255,6 @@ def consumer(broker: str, topic: str, other: str) -> Iterator[Consumer]:
     consumer.stop()
 
 
-@pytest.mark.slow
 def test_dequeue(producer: Producer, consumer: Consumer, topic: str) -> None:
     for word in ("one", "two"):
         producer.send(topic, word)
@@ -272,7 +268,6 @@ def test_dequeue_no_topic(consumer: Consumer) -> None:
         consumer.dequeue("nowhere")
 
 
-@pytest.mark.slow
 def test_dequeue_no_consumer(consumer: Consumer, producer: Producer, topic: str) -> None:
     producer.send(topic, "hello")
     with pytest.raises(NoSuchConsumer, match="999999"):
@@ -280,7 +275,6 @@ def test_dequeue_no_consumer(consumer: Consumer, producer: Producer, topic: str)
     assert consumer.size(topic) == 1
 
 
-@pytest.mark.slow
 def test_dequeue_mismatch(consumer: Consumer, producer: Producer, topic: str, other: str) -> None:
     producer.send(topic, "hello")
     with pytest.raises(Mismatch, match=other):
@@ -295,7 +289,6 @@ def test_a_consumer_of_a_missing_topic_is_none(broker: str, missing: str) -> Non
         Consumer(broker, [missing])
 
 
-@pytest.mark.slow
 def test_every_consumer_sees_every_message(producer: Producer, broker: str, topic: str) -> None:
     producer.send(topic, "before")
     consumers = [Consumer(broker, [topic]) for _ in range(2)]
@@ -305,7 +298,6 @@ def test_every_consumer_sees_every_message(producer: Producer, broker: str, topi
         each.stop()
 
 
-@pytest.mark.slow
 def test_get_next_takes_turns_over_all_topics(producer: Producer, consumer: Consumer, topic: str, other: str) -> None:
     for number in range(2):
         producer.send(topic, f"{topic} {number}")
@@ -314,7 +306,6 @@ def test_get_next_takes_turns_over_all_topics(producer: Producer, consumer: Cons
     assert found == [f"{topic} 0", f"{other} 0", f"{topic} 1", f"{other} 1", None]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("names_topics", [False, True])
 def test_another_process_goes_on_under_the_same_id(
     producer: Producer, consumer: Consumer, broker: str, topic: str, names_topics: bool

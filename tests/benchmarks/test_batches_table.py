@@ -8,6 +8,8 @@ from pathlib import Path
 import pytest
 from batches.works import WORKS
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.long
 def test_a_row_has_both_kinds_of_task_and_both_controls():

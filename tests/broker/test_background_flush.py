@@ -25,6 +25,8 @@ from penstock.peers.commands import Noop, SetProtocol
 from penstock.peers.entry import Entry, HardState
 from penstock.protocol.version import PROTOCOL
 
+pytestmark = pytest.mark.slow
+
 MAP_BYTES = 64 << 20
 CONFIRMED = [b"", b"confirmed"]  # The payloads that are durable before each test.
 FLUSHING_INDEX = len(CONFIRMED) + 1

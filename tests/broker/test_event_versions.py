@@ -12,6 +12,8 @@ from penstock.protocol.headers import KEY
 from penstock.protocol.limits import DEPLOY_MS, REFUSED_DELAY_MIN_MS
 from penstock.protocol.version import VERSION
 
+pytestmark = pytest.mark.slow
+
 SOURCES = [("queue", {}), ("queue", {"ordered_by": "key"}), ("topic", {}), ("topic", {"ordered_by": "key"})]
 
 
@@ -96,7 +98,6 @@ def test_each_event_reaches_its_version_and_only_bad_events_die(kind, options, s
         assert (of_key := [offset for offset in handled if keys[offset] == key]) == sorted(of_key)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["queue", "topic"])
 def test_a_backlog_for_a_busy_version_does_not_hide_later_events(kind):
     world, user, (old, _) = start(kind)

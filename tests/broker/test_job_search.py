@@ -11,6 +11,8 @@ from penstock.broker.queues.outcomes import BLOCK
 from penstock.broker.requests import job_search
 from penstock.protocol import values, wire
 
+pytestmark = pytest.mark.slow
+
 PAUSE_MS = 1_000
 
 

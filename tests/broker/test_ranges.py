@@ -12,6 +12,8 @@ from penstock.broker.queues.wall_clock import WallClock
 from penstock.broker.rows.row_store import RowStore
 from penstock.embedded.memory_disk import MemoryDisk
 
+pytestmark = pytest.mark.slow
+
 offsets = st.sets(st.integers(0, 40))
 pairs = st.tuples(st.integers(0, 40), st.integers(1, 8))
 
@@ -55,7 +57,6 @@ def test_cutting_below_an_offset(members: set[int], offset: int) -> None:
     assert found.total == len(left)
 
 
-@pytest.mark.slow
 @given(offsets, st.integers(0, 45), st.integers(0, 45))
 def test_gaps_are_the_offsets_outside_the_set(members: set[int], start: int, end: int) -> None:
     found = RangeSet(runs(members))
@@ -69,7 +70,6 @@ def test_the_lowest_range_comes_out_first(members: set[int]) -> None:
     assert found.total == 0
 
 
-@pytest.mark.slow
 @given(offsets, st.lists(pairs, min_size=1, max_size=4), st.integers(1, 3))
 def test_a_lease_is_split_into_the_asked_ranges_and_the_rest(
     held: set[int], ranges: list[tuple[int, int]], each: int

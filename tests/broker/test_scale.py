@@ -14,6 +14,8 @@ from penstock.broker.node.turn_context import Limits
 from penstock.broker.queues.queue_row import row_of
 from penstock.protocol import wire
 
+pytestmark = pytest.mark.slow
+
 FEW, MANY = 20, 1_000
 
 
@@ -66,7 +68,6 @@ def test_a_publish_answers_one_of_a_thousand_parked_pulls_and_reads_no_other() -
     assert taken[MANY] <= 1.1 * taken[FEW], taken
 
 
-@pytest.mark.slow
 def test_answering_a_parked_pull_costs_the_same_among_many() -> None:
     taken = {}
     for waiting in (FEW, MANY):
@@ -90,7 +91,6 @@ def test_a_connection_that_ends_costs_the_same_among_many_parked_pulls() -> None
     assert taken[MANY] <= taken[FEW] + 2 * MANY / 50, taken
 
 
-@pytest.mark.slow
 def test_a_publish_to_a_topic_reads_only_groups_with_parked_pulls() -> None:
     taken = {}
     for groups in (FEW, MANY):
@@ -107,7 +107,6 @@ def test_a_publish_to_a_topic_reads_only_groups_with_parked_pulls() -> None:
     assert taken[MANY] <= 1.1 * taken[FEW], taken
 
 
-@pytest.mark.slow
 def test_the_cost_of_a_checkpoint_is_proportional_to_the_groups() -> None:
     taken = {}
     for groups in (100, MANY):
@@ -123,7 +122,6 @@ def test_the_cost_of_a_checkpoint_is_proportional_to_the_groups() -> None:
 
 
 @pytest.mark.long
-@pytest.mark.slow
 def test_a_publish_costs_the_same_with_thousands_of_other_queues() -> None:
     taken = {}
     for number in (1, 3_000):
@@ -145,7 +143,6 @@ def many(world: World, client: Client, number: int) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.slow
 def test_housekeeping_reads_a_few_of_many_queues_in_each_turn(monkeypatch: pytest.MonkeyPatch) -> None:
     world = World(limits=Limits(session_timeout_ms=3_600_000))
     ana = Client(world, "ana")
@@ -167,7 +164,6 @@ def test_housekeeping_reads_a_few_of_many_queues_in_each_turn(monkeypatch: pytes
 
 
 @pytest.mark.long
-@pytest.mark.slow
 def test_a_long_list_of_queues_comes_in_pages() -> None:
     world = World()
     ana = Client(world, "ana")
@@ -183,7 +179,6 @@ def test_a_long_list_of_queues_comes_in_pages() -> None:
     assert pages == 3
 
 
-@pytest.mark.slow
 def test_topics_with_many_groups_make_short_pages() -> None:
     world = World()
     ana = Client(world, "ana")
@@ -202,7 +197,6 @@ def idle(world: World) -> int:
     return len(world.node.context.state.queues.idle)
 
 
-@pytest.mark.slow
 def test_a_start_costs_little_for_each_idle_queue() -> None:
     taken = {}
     for number in (0, MANY):
@@ -300,7 +294,6 @@ def fail_and_complete(client: Client, number: int) -> None:
 
 
 @pytest.mark.long_except("publish_with_ids")
-@pytest.mark.slow
 @pytest.mark.parametrize("work", [publish_with_ids, publish_everywhere, fail_and_complete])
 def test_a_checkpoint_writes_a_bounded_number_of_rows(
     monkeypatch: pytest.MonkeyPatch, work: Callable[[Client, int], None]
@@ -337,7 +330,6 @@ def test_to_move_single_messages_costs_the_same_whatever_others_have_leased() ->
     assert cost(MANY) < 2 * cost(FEW)
 
 
-@pytest.mark.slow
 def test_checkpoints_are_fewer_if_each_has_to_pack_many_schedules() -> None:
     def checkpoints(schedules: int) -> int:
         world = World(limits=Limits(session_timeout_ms=3_600_000, user_schedules=10**6))

@@ -74,7 +74,8 @@ def test_a_foreign_id_is_reported_before_a_duplicate_and_is_free_after_its_time(
     assert is_refused_as_foreign(send(client, "bolt", ids=["own", "foreign"]))
 
     assert client.do("job_cancel", queue="q", offset=1).ok
-    client.world.advance(86_400_001)
+    client.world.now_ms += 86_400_000
+    client.world.advance(1)
     assert send(Client(client.world, "later"), "bolt", ids=["foreign"]).ok["offset"] == 2
 
 

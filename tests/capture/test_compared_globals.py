@@ -11,6 +11,8 @@ from penstock.capture.state import comparing, pool_values, reach, sending, stead
 from penstock.capture.state.receiving import read_description
 from penstock.capture.state.sending import StateSender
 
+pytestmark = pytest.mark.slow
+
 KEY = "compared", "X"
 IMPORTS = "import os, sys, tempfile, time\nfrom pathlib import Path\n"
 BASE = "THREADS = int(os.environ['OMP_NUM_THREADS'])\nSTARTED = time.time()\nRATE = os.environ['RATE']"
@@ -25,7 +27,8 @@ def judge(tmp_path, monkeypatch):
     caches = [value for value in vars(steady_parts).values() if hasattr(value, "cache_clear")]
     for cached in reach._read_assignments, *caches:
         cached.cache_clear()  # A new module may get the id of an earlier one.
-    monkeypatch.setattr(pool_values, "find_user_modules", lambda: {name: sys.modules[name] for name in names})
+    for module in pool_values, steady_parts:  # Otherwise all modules of the tests would count as the user's.
+        monkeypatch.setattr(module, "find_user_modules", lambda: {name: sys.modules[name] for name in names})
 
     def enter(side, root, working, source, **variables):
         for directory in root, working:
@@ -184,7 +187,6 @@ def test_an_order_that_the_script_has_set_is_refused(judge):
     assert judge("X = ['a', 'b']", "X = ['b', 'a']", is_set_by_script=True) == "refused"
 
 
-@pytest.mark.slow
 def test_a_study_notices_a_setting_beside_a_varying_part(same):
     files = {"config.py": f"{IMPORTS}X = {{'started': time.time(), 'rate': {RATE}}}"}
     script = """
@@ -202,7 +204,6 @@ def test_a_study_notices_a_setting_beside_a_varying_part(same):
     assert [(run.stdout, run.computed) for run in runs] == [("2\n", 1), ("2\n", 0), ("3\n", 1)]
 
 
-@pytest.mark.slow
 def test_a_study_notices_a_file_that_a_module_loads_from_the_working_directory(same):
     config = f"{IMPORTS}X = (Path.cwd() / 'rate.txt').read_text()"
     script = """

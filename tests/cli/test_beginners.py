@@ -8,6 +8,8 @@ import penstock
 from penstock.cli.main import run as command_line
 from penstock.compute.calls.commands import _find_executable
 
+pytestmark = pytest.mark.slow
+
 COMMANDS = {
     "job submit study params.xlsx": "study --from params.xlsx",
     "job submit study params.csv": "study --from params.csv",

@@ -10,6 +10,8 @@ from penstock.testing import Broker
 
 from .conftest import Shell
 
+pytestmark = pytest.mark.slow
+
 WAIT_S = 30
 QUEUE = "payments"
 keys: list[str] = []
@@ -106,7 +108,6 @@ def test_a_message_without_a_lease_has_no_key(broker):
         _ = client.peek(QUEUE)[0].idempotency_key
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("way", ["export", pytest.param("kill", marks=pytest.mark.long)])
 def test_keys_survive_a_restart_and_an_import_and_differ_on_a_new_broker(way):
     with PrivateDaemon() as source, PrivateDaemon() as target:

@@ -12,6 +12,8 @@ from penstock.cli.local.private_daemon import PrivateDaemon
 from penstock.client.jobs import keeping, submit
 from penstock.testing import Broker
 
+pytestmark = pytest.mark.slow
+
 
 @penstock.task(queue="study", reuse="1h", version="1")
 def reused(x):
@@ -40,7 +42,6 @@ WAYS = {
 }
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("way", WAYS)
 def test_every_way_of_submitting_survives_a_failover(way):
     with Broker(nodes=3) as broker, broker.connect() as client:
@@ -67,7 +68,6 @@ def test_an_array_of_several_requests_with_gaps(monkeypatch):
         assert client.job_array("study/0-3").ranges() == [(0, 1, "cancelled"), (1, 1, "expired"), (2, 2, "cancelled")]
 
 
-@pytest.mark.slow
 def test_the_map_of_an_executor_is_an_array_and_single_calls_are_not():
     with Broker() as broker, broker.connect() as client, penstock.Executor(client, bundle=False) as executor:
         try:
@@ -85,7 +85,6 @@ def test_the_map_of_an_executor_is_an_array_and_single_calls_are_not():
 
 
 @pytest.mark.long
-@pytest.mark.slow
 def test_commands_and_readers_tell_the_user(shell, name, caplog):
     shell.ok("queue", "create", name, "--result-ttl", "2h")
     longer = f"penstock queue configure {name} --result-ttl 30d"
@@ -111,7 +110,6 @@ def test_commands_and_readers_tell_the_user(shell, name, caplog):
     assert "no result is kept" in saved.stdout
 
 
-@pytest.mark.slow
 def test_arrays_survive_an_export(shell):
     def arrays(lines):
         return json.loads(lines.splitlines()[1])["arrays"]
@@ -130,7 +128,6 @@ def test_arrays_survive_an_export(shell):
         assert client.job_array("study/0-3").statuses() == {"expired": 4}
 
 
-@pytest.mark.slow
 def test_users_keep_only_results_that_they_may_read():
     def keep(client, first, **args):
         return client._run(_request("job_keep", {"queue": "study", "jobs": [[first, 2]], **args}, None))
@@ -176,7 +173,6 @@ def test_each_reader_of_a_dropped_result_learns_why_and_what_keeps_more(caplog):
         assert why in caplog.text
 
 
-@pytest.mark.slow
 def test_large_values_count_among_the_results():
     with Broker() as broker, broker.connect() as client:
         client.create_queue("q", keep_results="50MiB")
@@ -196,7 +192,6 @@ def test_the_age_for_reuse_does_not_delete_results():
         assert (info.result_ttl_ms, info.keep_results) == (2 * 86_400_000, 1 << 30)
 
 
-@pytest.mark.slow
 def test_an_export_keeps_which_rule_each_queue_has(shell):
     rules = {
         "a": {},
@@ -213,7 +208,6 @@ def test_an_export_keeps_which_rule_each_queue_has(shell):
             assert [client.describe(name).keep_results for name in rules] == [1 << 30, None, None, 1 << 30]
 
 
-@pytest.mark.slow
 def test_a_declared_ttl_of_one_day_deletes_although_the_queue_exists(tmp_path):
     with PrivateDaemon(folder=tmp_path) as daemon, penstock.connect(daemon.endpoint) as client:
         client.create_queue("in_code"), client.create_queue("in_file"), client.create_queue("other")

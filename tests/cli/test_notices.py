@@ -32,6 +32,8 @@ from penstock.testing import Broker
 
 from .conftest import Here
 
+pytestmark = pytest.mark.slow
+
 
 class Mail(socketserver.StreamRequestHandler):
     def handle(self) -> None:
@@ -115,7 +117,6 @@ def watch(client: penstock.Client) -> None:
     client._run(ask("job_notify", queue="study", jobs=[(0, 3)], to="me"))
 
 
-@pytest.mark.slow
 def test_a_study_is_reported_at_its_first_death_when_it_stalls_and_at_its_end(client: Any, server: Any) -> None:
     watch(client)
     watch(client)
@@ -241,7 +242,6 @@ def test_a_destination_that_hangs_leaves_time_for_the_others(client: Any, monkey
     assert (failing(client, monkeypatch)["a"], "secret output" in caplog.text) == ("no answer", True)
 
 
-@pytest.mark.slow
 def test_a_primary_without_the_destination_says_so(client: Any, monkeypatch: Any, capfd: Any) -> None:
     store(client, "first")
     here = Here(client._connection._endpoints[0], monkeypatch, capfd)
@@ -266,7 +266,6 @@ def test_a_password_need_not_be_ascii(server: Any, mechanism: bytes, tmp_path: P
     assert (server.login, len(server.got)) == (["jörg", "grün €"], 1)
 
 
-@pytest.mark.slow
 @pytest.mark.skipif(not shutil.which("openssl"), reason="openssl is missing")
 def test_a_server_may_have_its_own_certificate_authority(server: Any, tmp_path: Path) -> None:
     for name in ("own", "other"):

@@ -78,6 +78,7 @@ def test_an_unfinished_line_above_a_live_display_is_shown_as_text(monkeypatch: p
     assert "rate [/s] :smile:" in terminal.getvalue()
 
 
+@pytest.mark.slow
 def test_only_one_function_creates_consoles() -> None:
     root = Path(penstock.__file__).parent
     sources = [path for name in ("cli", "client", "executor") for path in (root / name).rglob("*.py")]

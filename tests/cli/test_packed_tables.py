@@ -20,6 +20,8 @@ from penstock.cli.jobs.run import run
 from penstock.cli.jobs.submit import submit
 from penstock.common.errors import InvalidArgument
 
+pytestmark = pytest.mark.slow
+
 CSV = b"n,name\n1,a\n2,b\n"
 LINES = b'{"n": 1, "name": "a"}\n{"n": 2, "name": "b"}\n'
 ROWS = [{"n": 1, "name": "a"}, {"n": 2, "name": "b"}]

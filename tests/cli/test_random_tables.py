@@ -9,6 +9,8 @@ from openpyxl import Workbook
 from penstock.cli.jobs.from_table import Source
 from penstock.common.errors import InvalidArgument
 
+pytestmark = pytest.mark.slow
+
 # The delimiter, the decimal separator, the thousands separator and the encoding.
 LOCALES = [
     (",", ".", "", "utf-8"), (",", ".", ",", "utf-8-sig"), (";", ",", "", "utf-8-sig"), (";", ",", ".", "utf-8"),

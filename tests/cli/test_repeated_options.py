@@ -9,6 +9,8 @@ from penstock.cli.common.options import Command
 from penstock.cli.common.repeated_options import settle_repeats
 from penstock.cli.main import cli
 
+pytestmark = pytest.mark.slow
+
 # The last value of these options wins silently. A new option must be listed here, be repeatable, or be refused.
 SETTINGS = """
 address advertise at before cancel-grace cores cpus cwd decimal delay delimiter ends every fair-by first-seed gpus
@@ -29,7 +31,6 @@ def commands(group):
         yield from commands(command) if isinstance(command, click.Group) else [command]
 
 
-@pytest.mark.slow
 def test_every_option_keeps_all_values_or_is_refused_or_is_a_setting():
     silent, joined, refusals = set(), set(), {}
     for command in commands(cli):
@@ -52,7 +53,6 @@ def test_every_option_keeps_all_values_or_is_refused_or_is_a_setting():
     assert joined == {"array", "cases", "hosts", "nodes", "status", "tasks"}
 
 
-@pytest.mark.slow
 def test_a_second_input_is_refused_and_a_second_setting_wins(here, name, tmp_path):
     here.ok("queue", "create", name)
     for each in "ab":
@@ -93,7 +93,6 @@ def test_a_second_queue_does_not_become_the_message(here, name):
     assert "takes one value" in done.stderr
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_file", [False, True])
 def test_an_allocator_passes_all_modules_to_its_pools(here, name, tmp_path, is_file):
     (tmp_path / "a.toml").write_text('tasks = ["mail", "images"]')

@@ -71,6 +71,7 @@ def save_in_drawn_style(rng):
     return jobs, rng.choice([bytes, gzip.compress])(file.getvalue().encode(encoding)), options
 
 
+@pytest.mark.slow
 def test_each_style_gives_the_clean_jobs_or_names_the_option_that_decides(read):
     for seed in range(100):
         jobs, data, options = save_in_drawn_style(random.Random(seed))

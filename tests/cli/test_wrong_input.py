@@ -13,6 +13,8 @@ import penstock
 from penstock.cli.local.private_daemon import PrivateDaemon
 from penstock.cli.main import run
 
+pytestmark = pytest.mark.slow
+
 BENCH_CASES = (
     "publish_batches|plain_jobs|fair_jobs|batch_jobs|millisecond_jobs|long_jobs|wide_jobs|mixed_jobs|late_pool|"
     "mpi_batches|collective_jobs"
@@ -204,7 +206,6 @@ def test_there_are_many_cases() -> None:
     assert len(CASES) > 80
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("code", "wanted", "line"), CASES, ids=[line for *_, line in CASES])
 def test_a_mistake_is_named_and_changes_nothing(
     shop: penstock.Client, typed: Any, code: int, wanted: str, line: str

@@ -13,6 +13,8 @@ from penstock.client.jobs.outcomes import JobOutcome
 from penstock.client.session.request import Request
 from penstock.testing import Broker
 
+pytestmark = pytest.mark.slow
+
 LIMIT_S = 20.0
 ORDER = (3, 1, 0, 4, 2, 5)
 
@@ -32,7 +34,6 @@ def jobs(client: penstock.Client, queue: str) -> penstock.JobArray:
     return client.job_array(jobs.id)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("held_bytes", [0, 1 << 20])
 def test_outcomes_come_in_order_or_as_the_jobs_ended(
     jobs: penstock.JobArray, monkeypatch: pytest.MonkeyPatch, held_bytes: int
@@ -43,7 +44,6 @@ def test_outcomes_come_in_order_or_as_the_jobs_ended(
     assert [outcome.value // 10 for outcome in jobs.iter_outcomes(ordered=False)] == [*ORDER]
 
 
-@pytest.mark.slow
 def test_an_array_may_name_a_job_twice(client: penstock.Client, jobs: penstock.JobArray) -> None:
     twice = client.job_array(f"{jobs.queue}/4,1-2,1")
     assert [outcome.value for outcome in twice.iter_outcomes()] == twice.results() == [40, 10, 20, 10]
@@ -68,7 +68,6 @@ def test_whoever_only_waits_reads_no_result(client: penstock.Client, jobs: penst
     assert not [each for each in asked if each.data and each.op in ("outcomes", "job_result")]
 
 
-@pytest.mark.slow
 def test_an_array_keeps_no_result_that_the_application_has_dropped(
     client: penstock.Client, jobs: penstock.JobArray
 ) -> None:
@@ -94,7 +93,6 @@ def test_jobs_that_ended_without_an_outcome_are_in_the_stream(client: penstock.C
     assert jobs.ranges() == [(jobs.first, 2, "done"), (jobs.first + 2, 1, "cancelled"), (jobs.first + 3, 1, "expired")]
 
 
-@pytest.mark.slow
 def test_who_waits_too_short_learns_for_which_job(client: penstock.Client, queue: str) -> None:
     jobs = client.submit_many(queue, range(3))
     end(client, queue, (0,))
@@ -103,7 +101,6 @@ def test_who_waits_too_short_learns_for_which_job(client: penstock.Client, queue
             wait(0)
 
 
-@pytest.mark.slow
 def test_an_event_loop_reads_the_same(broker: Broker) -> None:
     async def read() -> None:
         async with penstock.connect_async(broker.endpoints[0]) as client:

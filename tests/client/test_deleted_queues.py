@@ -7,6 +7,8 @@ import pytest
 import penstock
 from penstock.testing import Broker
 
+pytestmark = pytest.mark.slow
+
 RECREATED = "the (queue|topic) work was deleted and created again"
 
 
@@ -188,7 +190,6 @@ def test_a_replay_does_not_continue_in_a_new_topic(client):
         next(replay)
 
 
-@pytest.mark.slow
 def test_an_executor_fails_its_old_futures_and_goes_on_in_the_new_queue(client):
     with penstock.Executor(client, queue="work") as executor:
         first, old, new = executor.submit(abs, 1), executor.submit(abs, 2), []

@@ -13,6 +13,8 @@ from penstock.client.tables import fold
 from penstock.protocol.values import pack, unpack
 from penstock.testing import Broker
 
+pytestmark = pytest.mark.slow
+
 WAIT = "50ms"
 
 
@@ -55,7 +57,6 @@ def with_bound(t: Any, message: Any) -> None:
     t.add("balance", user, cents, low=0)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("function", [by_sum, by_reading, with_bound])
 def test_all_messages_are_folded_once_and_many_share_a_transaction(
     client: penstock.Client, function: Callable[..., None]
@@ -70,7 +71,6 @@ def test_all_messages_are_folded_once_and_many_share_a_transaction(
     assert client.fold("payments", "balance", function, wait=WAIT) == 0
 
 
-@pytest.mark.slow
 def test_a_wrong_message_fails_alone_and_is_a_dead_letter_in_the_end(client: penstock.Client) -> None:
     def apply(t: Any, message: Any) -> None:
         user, cents = unpack(message.body)
@@ -86,7 +86,6 @@ def test_a_wrong_message_fails_alone_and_is_a_dead_letter_in_the_end(client: pen
     assert [reason.split(":")[0] for reason in reasons] == ["Conflict", "ValueError"]
 
 
-@pytest.mark.slow
 def test_an_error_that_is_not_of_a_message_ends_the_fold_and_fails_no_message(client: penstock.Client) -> None:
     pay(client, ("a", 1))
     with pytest.raises(penstock.NotFound, match="elsewhere"):
@@ -95,7 +94,6 @@ def test_an_error_that_is_not_of_a_message_ends_the_fold_and_fails_no_message(cl
     assert client.describe_group("payments", "balance").dead == 0
 
 
-@pytest.mark.slow
 def test_folds_beside_each_other_and_a_fail_over_count_nothing_twice(
     broker: Broker, client: penstock.Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -121,7 +119,6 @@ def test_folds_beside_each_other_and_a_fail_over_count_nothing_twice(
     assert (sum(counts), balances(client)) == (300, {"a": 300})
 
 
-@pytest.mark.slow
 def test_messages_can_be_sent_and_what_all_groups_have_read_is_deleted(client: penstock.Client) -> None:
     client.create_queue("mails")
     pay(client, ("a", 1), ("b", 2), ("c", 3))

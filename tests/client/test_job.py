@@ -139,6 +139,7 @@ def test_a_call_without_an_answer_times_out_and_is_cancelled_unless_it_is_kept(c
         client.call("nowhere", 1)
 
 
+@pytest.mark.slow
 def test_a_call_that_times_out_names_the_cause_before_the_advice(timed: Client) -> None:
     with pytest.raises(Timeout) as timeout:
         timed.call("q", 1, timeout=1, ttl="1h")

@@ -22,6 +22,8 @@ from penstock.testing import Broker, Ran
 
 from .loops import Run
 
+pytestmark = pytest.mark.slow
+
 LIMIT_S = 20.0
 TRACE = "0af7651916cd43dd8448eb211c80319c"
 PARENT = f"00-{TRACE}-b7ad6b7169203331-01"
@@ -372,7 +374,6 @@ def test_wrong_wishes(monkeypatch: pytest.MonkeyPatch) -> None:
         penstock.connect("ipc:///nowhere")
 
 
-@pytest.mark.slow
 def test_a_program_that_does_not_trace_does_not_load_opentelemetry() -> None:
     program = (
         "import sys, penstock, penstock.compute.rank.worker_process, penstock.compute.pool.pool as pool\n"

@@ -8,6 +8,8 @@ import penstock
 from penstock.protocol import values
 from penstock.protocol.headers import LABELS
 
+pytestmark = pytest.mark.slow
+
 COUNT = 20
 NUMBERS = [*range(COUNT)]
 

@@ -20,6 +20,8 @@ from penstock.compute.protocol.job_errors import as_shared, pack_error
 from penstock.protocol.limits import REASON_KEPT_MAX
 from penstock.protocol.refusal_texts import SHARED_CALL
 
+pytestmark = pytest.mark.slow
+
 FAILED = Fault(0, ERROR)
 LATER, SHORT_LIST = FAILED._replace(interrupted=True), FAILED._replace(has_returned=True)
 BASIC, GROWN, NEW = Sizing(), Sizing(is_grown=True), Sizing(is_grown=True, is_proven=False)

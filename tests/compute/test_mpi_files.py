@@ -22,6 +22,8 @@ from penstock.compute.pool.registry import StateFile, pool_status
 from penstock.compute.process import mpi_files
 from penstock.compute.process.process_table import find_family, freeze
 
+pytestmark = pytest.mark.slow
+
 Spawn = Callable[..., PoolProcess]
 Eventually = Callable[..., Any]
 SEGMENTS = Path("/dev/shm")
@@ -124,7 +126,6 @@ def opened(pids: list[int]) -> dict[str, bool]:
     return {match[1]: match[2] is None for match in found}
 
 
-@pytest.mark.slow
 @pytest.mark.mpi
 def test_a_pool_that_is_ready_has_nothing_that_could_be_left(spawn: Spawn) -> None:
     """So it does not matter how it ends: by SIGKILL of all its processes at once, too."""
@@ -141,7 +142,6 @@ def test_a_pool_that_is_ready_has_nothing_that_could_be_left(spawn: Spawn) -> No
 @pytest.mark.parametrize(
     "victim", ["rank", *(pytest.param(other, marks=pytest.mark.slow) for other in ("launcher", "supervisor"))]
 )
-@pytest.mark.slow
 def test_a_killed_world_leaves_no_segment(
     client: Client, spawn: Spawn, tmp_path: Path, victim: str, eventually: Eventually
 ) -> None:
@@ -162,7 +162,6 @@ def test_a_killed_world_leaves_no_segment(
 
 
 @pytest.mark.mpi
-@pytest.mark.slow
 def test_a_pool_that_is_stopped_as_it_starts_ends_in_order(spawn: Spawn, eventually: Eventually) -> None:
     pool = spawn()
     files: dict[str, bool] = {}

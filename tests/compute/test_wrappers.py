@@ -29,6 +29,8 @@ from penstock.compute.tasks.task import Task
 from penstock.protocol.headers import POSITIONAL
 from penstock.testing.fixtures import broker, client  # noqa: F401
 
+pytestmark = pytest.mark.slow
+
 # ruff: noqa: F811
 
 
@@ -45,7 +47,6 @@ def results(broker):
     return run
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", [*called_by_position(), *called_by_name()])
 def test_a_wrapper_gets_the_arguments_in_the_form_that_it_needs(client, results, caplog, name):
     function, control = ((called_by_position() | called_by_name())[name] for _ in range(2))
@@ -206,7 +207,6 @@ def test_a_wrapper_may_convert_an_argument_and_collect_a_generator(client, resul
         task_of(wrap(supplies, rows))
 
 
-@pytest.mark.slow
 def test_pydantic_may_convert_an_argument(client, results, caplog):
     task = task_of(pytest.importorskip("pydantic").validate_call(report))
     assert (results(task, task.submit(client, "1")), caplog.text) == ([report(1)], "")
@@ -233,7 +233,6 @@ def test_a_decorator_above_the_task_causes_a_warning(client, monkeypatch, caplog
     assert "put @task above all other decorators" in caplog.text
 
 
-@pytest.mark.slow
 def test_wrappers_work_with_concurrency_and_on_mpi_ranks(start):
     controls = called_by_position()
     jobs = [(name, {"customer": n}) for name in controls for n in (1, 2) if (name, n) != ("patch", 2)]

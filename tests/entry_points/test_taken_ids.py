@@ -8,6 +8,8 @@ import penstock
 from penstock import AlreadyExists
 from penstock.client.session.request import Request
 
+pytestmark = pytest.mark.slow
+
 QUEUE = "shop"
 with_each_value = pytest.mark.parametrize("if_exists", ["return", "join", "replace"])
 
@@ -117,7 +119,6 @@ def test_a_free_id_needs_a_single_request(client, monkeypatch, if_exists):
     assert operations == ["append"]
 
 
-@pytest.mark.slow
 def test_the_command_line_refuses_too(desk):
     submit = "job", "submit", desk.queue, "{}", "--id=order-42"
     desk.client.submit(desk.queue, {}, task="bill", id="order-42", create=True)
@@ -127,7 +128,6 @@ def test_the_command_line_refuses_too(desk):
     assert desk.client.describe(desk.queue).next == 1
 
 
-@pytest.mark.slow
 def test_http_refuses_a_taken_id_and_has_no_if_exists(broker, client):
     from starlette.testclient import TestClient
 

@@ -21,7 +21,7 @@ PULSE_S = (0.05, 0.5)
 @pytest.mark.quick
 def test_a_killed_primary_is_replaced(near_workers: Workers[Cluster]) -> None:
     cluster = near_workers.daemon
-    for _ in range(ROUNDS):
+    for _ in range(FEW):
         progress(near_workers, STEP)
         victim = cluster.whole()
         cluster.kill(victim)

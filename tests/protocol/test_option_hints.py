@@ -383,6 +383,7 @@ def test_the_classes_on_hot_paths_have_no_hook_for_attributes():
     assert type(inspect.getattr_static(penstock.Message, "value")) is Guess
 
 
+@pytest.mark.slow
 def test_hints_change_nothing_for_code_that_inspects_objects(names):
     assert not hasattr(names["client"], "results")
     assert not hasattr(mock.create_autospec(penstock.Client, instance=True), "results")

@@ -17,6 +17,8 @@ from penstock.testing import Broker
 
 from .old_release import SIXTH, unpack_release
 
+pytestmark = pytest.mark.slow
+
 TASKS = """
     import penstock
 

@@ -72,6 +72,7 @@ def test_put_gives_all_options_and_patch_some(
     call(web, "GET", f"/{kind}/{name}", 404)
 
 
+@pytest.mark.slow
 def test_lists_come_in_parts_and_by_figures(web: TestClient, client: penstock.Client, name: str) -> None:
     for number in range(3):
         client.create_queue(f"{name}.{number}")

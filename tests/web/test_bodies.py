@@ -18,6 +18,8 @@ from penstock.web.settings import Settings
 
 from .conftest import HOSTS, KEY
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(autouse=True, scope="module")
 def queue(client: penstock.Client) -> None:
@@ -35,7 +37,6 @@ def stored(web: TestClient, body: bytes, **headers: str) -> list[str]:
     return [each["text"] for each in found]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "kind",
     ["application/x-ndjson", "application/ndjson", "application/jsonl; charset=utf-8", "Application/JSONLines",
@@ -60,7 +61,6 @@ def test_lines_in_another_encoding_are_refused_by_name(web: TestClient) -> None:
 # -- compressed bodies -------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("encoding", ["gzip", "X-GZIP", "deflate", "identity, gzip", "identity", ""])
 @pytest.mark.parametrize("text", ["", "one", "one" * 200_000])
 def test_a_compressed_message_is_stored_as_it_was(web: TestClient, encoding: str, text: str) -> None:
@@ -134,7 +134,6 @@ def test_deep_values_have_the_same_text_as_others() -> None:
     json.loads(json_text(nested(50)))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("levels", [900, 5000])
 def test_arguments_that_are_too_deep_are_refused(web: TestClient, levels: int) -> None:
     body = "[" * levels + "]" * levels
@@ -167,7 +166,6 @@ def test_monitors_may_ask_for_the_health_in_their_own_way(stranger: TestClient, 
         assert stranger.request(method, path).status_code == 200
 
 
-@pytest.mark.slow
 def test_scripts_of_other_sites_can_read_the_headers_of_answers(broker: Broker) -> None:
     settings = Settings(tuple(broker.endpoints), key=KEY, hosts=HOSTS, origins=("https://lab.example",))
     with TestClient(new_app(settings)) as web:

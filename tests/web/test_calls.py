@@ -31,6 +31,8 @@ from penstock.web.settings import Settings
 
 from .conftest import HOSTS, KEY, Lab, serving
 
+pytestmark = pytest.mark.slow
+
 HERE = Path(__file__).parent
 StartPool = Callable[..., PoolProcess]
 
@@ -169,7 +171,6 @@ def test_a_retried_dead_letter_is_no_longer_a_call() -> None:
     assert not is_http_call(JobMetadata("work", 1, 1, {HTTP_CALL: True, FIRST_JOB: "work/0"}))
 
 
-@pytest.mark.slow
 def test_bad_requests_spare_their_batch_and_only_failures_stay(
     lab: Lab, browser: TestClient, start_pool: StartPool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -200,7 +201,6 @@ def test_bad_requests_spare_their_batch_and_only_failures_stay(
     assert lab.admin.describe("measure.dead").ready == 1
 
 
-@pytest.mark.slow
 def test_callers_who_leave_do_not_cost_the_worker(
     daemon: PrivateDaemon, operator: penstock.Client, start_pool: StartPool, tmp_path: Path
 ) -> None:
@@ -257,7 +257,6 @@ def greet(jobs):
 """
 
 
-@pytest.mark.slow
 def test_a_refused_call_goes_to_a_pool_with_another_version(
     daemon: PrivateDaemon, operator: penstock.Client, caller: TestClient, start_pool: StartPool, tmp_path: Path
 ) -> None:

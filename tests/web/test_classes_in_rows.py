@@ -13,6 +13,8 @@ import pytest
 from penstock.cli.files.rows import export_rows, import_rows
 from penstock.protocol import values
 
+pytestmark = pytest.mark.slow
+
 UNKNOWN_MEMBER = msgpack.ExtType(values.WITH_CLASS, msgpack.packb(["enum", ["shop", "Speed"], "FAST", True, "fast"]))
 VALUE = {"at": datetime(2030, 3, 27, 9, tzinfo=ZoneInfo("Europe/Berlin")), "words": Counter("aab"), "price": Decimal(1)}
 
@@ -51,7 +53,6 @@ def test_an_export_and_its_import_keep_the_bytes_of_each_row(client, capsys):
     assert imported == {key: values.pack(value) for key, value in rows.items()}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("value", "is_editable"), [({"a": "fast"}, True), (Counter(fast=1), False), ({"a": UNKNOWN_MEMBER}, False)]
 )

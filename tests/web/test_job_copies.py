@@ -20,6 +20,8 @@ from penstock.web.api.jobs import JOB_OPTIONS
 
 from .test_pages import SAME_SITE, page
 
+pytestmark = pytest.mark.slow
+
 TEXT = {FROM: "text"}
 OPTIONS: dict[str, Any] = {
     "task": "sum", "key": "a $b's", "priority": 4, "tenant": "acme", "max_failures": 2, "retry_delay": 1.001,

@@ -6,6 +6,8 @@ from starlette.testclient import TestClient
 import penstock
 from penstock.web.paths import escape_path
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize(
     ("path", "escaped"),

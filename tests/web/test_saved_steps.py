@@ -9,6 +9,8 @@ import penstock
 
 from .conftest import PASSWORD
 
+pytestmark = pytest.mark.slow
+
 SAME_SITE = {"Sec-Fetch-Site": "same-origin"}
 CHOICES = pytest.mark.parametrize(("choice", "saved"), [("fresh", []), ("keep_steps", ["pay"])])
 
@@ -54,7 +56,6 @@ def test_the_console_names_its_buttons(web, client, job, path, form, choice, sav
     assert list_saved(client) == saved
 
 
-@pytest.mark.slow
 def test_results_are_compared_only_for_a_user_who_may_read_them(lab):
     job = make_outdated_job(lab.admin, "secret-amounts", "own-payments", new_result=1)
     lab.admin.users.set_role("payer", ["manage:own-payments"])

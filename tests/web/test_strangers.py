@@ -22,6 +22,8 @@ from penstock.web.settings import Settings
 
 from .conftest import HOSTS, Lab
 
+pytestmark = pytest.mark.slow
+
 KEYS = new_keys()
 ADDRESS = Address("ab" * 16, {"tcp://127.0.0.1:1": KEYS.public})
 
@@ -73,7 +75,6 @@ async def visit(some: Callers, token: Token | str, host: str = "home", user: str
         pass
 
 
-@pytest.mark.slow
 def test_only_a_valid_key_takes_a_place(monkeypatch: pytest.MonkeyPatch) -> None:
     """Whatever else somebody sends, and however many of it at a time."""
     ana, bob = token_of("ana"), token_of("bob")
@@ -198,7 +199,6 @@ def test_a_bug_while_a_key_is_checked_frees_its_place(monkeypatch: pytest.Monkey
     trying(broker, monkeypatch, work)
 
 
-@pytest.mark.slow
 def test_a_thousand_wrong_passwords_are_followed_by_the_same_pause(monkeypatch: pytest.MonkeyPatch) -> None:
     now_s = 0.0
     monkeypatch.setattr(attempts.time, "monotonic", lambda: now_s)
@@ -239,7 +239,6 @@ BODIES = (
 METHODS = ("GET", "POST", "HEAD", "OPTIONS", "PUT", "BREW")
 
 
-@pytest.mark.slow
 def test_no_request_of_a_stranger_ends_in_an_error_of_the_server() -> None:
     random = Random(5)
     settings = (Settings(("tcp://127.0.0.1:1",), key="k" * 20), Settings((), str(ADDRESS)))
@@ -309,7 +308,6 @@ def test_a_used_connection_stays_open_until_there_are_too_many(url: str, monkeyp
         each.close()
 
 
-@pytest.mark.slow
 def test_a_connection_whose_answers_nobody_reads_ends(url: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(connections, "UNREAD_TIMEOUT_S", 0.05)
     ask = b"GET /static/console.css HTTP/1.1\r\nHost: localhost\r\n\r\n" * 100
@@ -359,7 +357,6 @@ def test_the_log_says_once_that_a_proxy_is_not_known(caplog: pytest.LogCaptureFi
 
 
 @pytest.mark.long
-@pytest.mark.slow
 def test_wrong_passwords_count_whatever_the_client_says_of_its_address(
     browser: TestClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -374,7 +371,6 @@ def test_wrong_passwords_count_whatever_the_client_says_of_its_address(
 
 
 @pytest.mark.long
-@pytest.mark.slow
 def test_a_user_is_known_as_phones_write_the_name(browser: TestClient, lab: Lab) -> None:
     form = {"user": "ana ", "password": "four random words"}
     assert browser.post("/login", data=form).status_code == 303

@@ -5,8 +5,9 @@ from starlette.testclient import TestClient
 
 import penstock
 
+pytestmark = pytest.mark.slow
 
-@pytest.mark.slow
+
 def test_tenants_are_set_over_http_and_take_turns(web: TestClient) -> None:
     assert web.put("/v1/queues/turns", json={"fair_by": "tenant"}).status_code == 201
     for tenant in ("big", "big", "big", "small"):
@@ -20,7 +21,6 @@ def test_tenants_are_set_over_http_and_take_turns(web: TestClient) -> None:
     assert [each["leased"] for each in web.get("/v1/queues/turns").json()["tenants"]] == [1, 1]
 
 
-@pytest.mark.slow
 def test_the_console_escapes_the_names_of_tenants(web: TestClient, client: penstock.Client) -> None:
     client.create_queue("shown", fair_by="tenant")
     for tenant in ('"><script>', '"><script>', None):

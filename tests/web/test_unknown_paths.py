@@ -2,6 +2,8 @@
 
 import pytest
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize(("method", "path"), [("POST", "/predict"), ("GET", "/docs"), ("GET", "/v1/tasks")])
 @pytest.mark.parametrize("accept", ["*/*", "text/html"])

@@ -8,6 +8,8 @@ from penstock.client.connection.steps import AllOf
 from penstock.client.session.request import Request
 from penstock.testing import Broker
 
+pytestmark = pytest.mark.slow
+
 RETRIES = ("job_retry", "job_retry_dead", "job_rerun")
 WAYS = {
     "queue": lambda client: client.retry_dead("second"),

@@ -6,6 +6,8 @@ import penstock
 from penstock.client.connection.operations import ask
 from penstock.testing import Broker
 
+pytestmark = pytest.mark.slow
+
 
 def finish(client: penstock.Client, count: int, dying: tuple[int, ...] = ()) -> None:
     """Finish the next `count` jobs. The jobs with these arguments die, and the others return their arguments."""

@@ -7,6 +7,8 @@ from penstock.broker.requests import latest_parents
 from penstock.client.jobs import retries
 from penstock.testing import Broker
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def lab():

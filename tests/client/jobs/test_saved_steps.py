@@ -10,6 +10,8 @@ from penstock.client.jobs import retries, saved_steps
 from penstock.protocol import values
 from penstock.testing import Broker
 
+pytestmark = pytest.mark.slow
+
 
 class Pipeline:
     """A parent that is done, and a child that has saved what it got and then died."""
@@ -114,7 +116,6 @@ def test_an_equal_result_keeps_the_steps(pipeline, caplog, result):
     assert "saved steps" not in caplog.text
 
 
-@pytest.mark.slow
 def test_large_results_of_one_size_are_told_apart(pipeline):
     pipeline.input = bytes(5 << 20) + b"a"
     pipeline.start()

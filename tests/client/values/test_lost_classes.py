@@ -11,6 +11,8 @@ import pytest
 
 from penstock import task
 
+pytestmark = pytest.mark.slow
+
 
 class Point(NamedTuple):
     x: int
@@ -96,7 +98,6 @@ def test_the_results_of_a_batch_task_keep_their_class(broker, client):
     assert total["a"] == 3
 
 
-@pytest.mark.slow
 def test_a_named_tuple_with_a_large_array_keeps_its_class(broker, client):
     def fit(size: int) -> list[Fit]:
         return [Fit(numpy.ones(size), 0.5)]

@@ -17,6 +17,8 @@ from penstock.compute.tasks.known import _tasks_by_queue
 from penstock.compute.tasks.saved_values import SavedValues
 from penstock.compute.tasks.task import Task
 
+pytestmark = pytest.mark.slow
+
 PRICE = Decimal("9.50")
 
 
@@ -51,7 +53,6 @@ def test_each_parent_is_decoded_by_its_own_task(broker, client):
     )
 
 
-@pytest.mark.slow
 def test_parents_whose_tasks_share_a_name_keep_their_own_types(broker, client):
     tasks = []
     for kind in (Decimal, Path):
@@ -73,7 +74,6 @@ def test_a_parent_without_a_task_name_belongs_to_the_only_task(broker, client):
 
 
 @pytest.mark.parametrize("has_changed", [False, True])
-@pytest.mark.slow
 def test_readers_without_the_right_task_are_told(broker, client, caplog, has_changed):
     annotation, value, plain = tuple[Line], (Line(PRICE),), ({"price": PRICE, "color": Color.RED},)
     task = returning(annotation, value)
@@ -91,7 +91,6 @@ def test_readers_without_the_right_task_are_told(broker, client, caplog, has_cha
 
 
 @pytest.mark.parametrize("rate", [PRICE, "9.50"])
-@pytest.mark.slow
 def test_a_table_without_the_task_warns_only_about_converted_arguments(broker, client, caplog, rate):
     task = returning(int, 1)
     jobs = task.submit_many(client, [{"rate": rate}])
@@ -115,7 +114,6 @@ def test_a_pickled_parent_is_reported_and_never_loaded(broker, client, caplog):
     [(Line, Line(PRICE), {"result.price": PRICE, "result.color": Color.RED}),
      (dict[Size, Level], {Size.LARGE: Level.HIGH}, {"result.large": Level.HIGH})],
 )  # fmt: skip
-@pytest.mark.slow
 def test_a_table_keeps_its_columns(broker, client, annotation, value, cells):
     task = returning(annotation, value)
     jobs = task.submit_many(client, [{"rate": PRICE}, {"rate": 1.5}])
@@ -154,7 +152,6 @@ def test_reuse_tells_a_set_field_from_an_unset_one(broker, client):
     assert ids[0] == ids[1] != ids[2]
 
 
-@pytest.mark.slow
 def test_saved_types_outlive_a_restart_and_a_retry(broker, client):
     local = enum.Enum("Local", "A")
     value = [PRICE, "9.50", local.A]
@@ -171,7 +168,6 @@ class Saved:
     content: object
 
 
-@pytest.mark.slow
 def test_a_state_keeps_its_types_if_later_attempts_die_between_the_types_and_the_value(broker, client, monkeypatch):
     store, seen = SavedValues._store, []
 
@@ -221,14 +217,12 @@ with penstock.connect() as client:
 """
 
 
-@pytest.mark.slow
 def test_bundled_parents_keep_their_types(desk):
     desk.pool("--allow=*")
     desk.write("shop.py", SHOP)
     assert desk.python(BUYER).stdout == "Decimal('100.00') 109.50\n"
 
 
-@pytest.mark.slow
 def test_a_worker_that_may_not_search_still_finds_the_task(broker, client, monkeypatch):
     def refuse(*_):
         raise penstock.PermissionDenied("the user may only pull")

@@ -19,6 +19,8 @@ from penstock.client.values.converter import find_converter
 from penstock.client.values.plain_values import TEXT
 from penstock.client.values.translation import rebuild
 
+pytestmark = pytest.mark.slow
+
 
 class Level(enum.Enum):
     LOW = 1

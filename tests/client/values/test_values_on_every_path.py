@@ -21,6 +21,8 @@ from penstock.client.values.plain_values import can_travel, to_plain
 from penstock.compute.tasks.task import Task
 from penstock.protocol.values import pack, pack_plain, unpack
 
+pytestmark = pytest.mark.slow
+
 SEEDS = int(os.environ.get("VALUE_SEEDS", 12))
 
 
@@ -151,7 +153,6 @@ def test_arguments_and_results_are_those_of_the_direct_call(broker, client, path
 
 
 @pytest.mark.long
-@pytest.mark.slow
 def test_parents_and_tables_have_decimals_and_enums_inside_plain_values(broker, client, caplog):
     for annotation, value, typed in samples():
         trip = Trip(broker, client, list[annotation], typed)  # pandas leaves the items of a list alone.
@@ -168,7 +169,6 @@ def test_parents_and_tables_have_decimals_and_enums_inside_plain_values(broker, 
 
 
 @pytest.mark.long
-@pytest.mark.slow
 def test_a_local_executor_returns_what_the_direct_call_returns():
     with penstock.Executor.local(max_workers=1) as executor:
         for annotation, value, typed in samples():
@@ -211,6 +211,5 @@ with Broker() as broker:
 
 
 @pytest.mark.long
-@pytest.mark.slow
 def test_the_outbox_keeps_values_and_the_client_takes_a_task_of_django():
     subprocess.run([sys.executable, "-c", OUTBOX], cwd=Path(__file__).parents[2], check=True, timeout=120)

@@ -15,6 +15,8 @@ from penstock.protocol.headers import CHECKED, OLD_CHECKED
 from penstock.testing import Ran
 from penstock.testing.fixtures import broker as broker
 
+pytestmark = pytest.mark.slow
+
 DELETE = "from penstock import task\n@task(queue=QUEUE)\ndef delete(): return __name__\n"
 FACTORY = """
 from penstock import task
@@ -68,7 +70,6 @@ def test_tasks_of_factories_and_classes_are_told_apart_or_refused(load, broker):
         made.more[0].submit(broker.connect())
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("has_bundle", [False, True])
 def test_the_test_broker_runs_each_job_with_its_own_task(load, broker, has_bundle):
     text = DELETE.replace("QUEUE", f"QUEUE, bundle={has_bundle}")
@@ -137,7 +138,6 @@ def test_namesakes_with_one_version_do_not_share_results(load, broker):
 
 
 @pytest.mark.long
-@pytest.mark.slow
 def test_each_job_waits_for_the_pool_of_its_own_task(desk):
     desk.write("accounts.py", DELETE)
     desk.write("drafts.py", DELETE + DELETE.replace("delete", "save"))
@@ -152,7 +152,6 @@ def test_each_job_waits_for_the_pool_of_its_own_task(desk):
     assert draft.result(60) == "drafts"
 
 
-@pytest.mark.slow
 def test_a_schedule_never_runs_the_task_that_is_left(desk, caplog):
     schedules, queue = desk.client.schedules, desk.queue
     unknown, by_queue, by_task = names = [f"{queue}-{number}" for number in range(3)]

@@ -29,6 +29,8 @@ from penstock.protocol.digits import format_digits, parse_exactly, restore_digit
 from penstock.protocol.headers import CLASSES, FROM, TYPED
 from penstock.web.plain import json_text
 
+pytestmark = pytest.mark.slow
+
 BERLIN = datetime(2030, 3, 27, 9, tzinfo=ZoneInfo("Europe/Berlin"))
 
 
@@ -167,7 +169,6 @@ def test_a_batch_task_converts_only_its_jobs_with_text(broker, client):
     assert [job.result() for job in jobs] == ["str", "date", "str int"]
 
 
-@pytest.mark.slow
 def test_tables_and_arrays_are_read_in_the_forms_in_which_they_are_printed(client, echo):
     pandas = pytest.importorskip("pandas")
     sparse = pytest.importorskip("scipy.sparse")
@@ -358,7 +359,6 @@ with Broker() as broker:
 """
 
 
-@pytest.mark.slow
 def test_simple_annotations_do_not_import_pydantic():
     done = subprocess.run([sys.executable, "-P", "-c", PLAIN_PROGRAM], capture_output=True, text=True, timeout=60)
     assert done.stdout == "[Size(width=1, steps=[0.5]), {'width': 2, 'steps': []}] False\n", done.stderr

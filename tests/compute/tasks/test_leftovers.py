@@ -8,6 +8,8 @@ import penstock
 from penstock.compute.tasks import leftovers
 from penstock.testing import Ran
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("in_loop", [False, True])
 def test_a_failed_job_cancels_its_unfinished_steps(broker, capsys, in_loop, monkeypatch):

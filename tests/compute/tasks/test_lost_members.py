@@ -9,6 +9,8 @@ import penstock
 from penstock.compute.tasks.task import Task
 from penstock.protocol import values
 
+pytestmark = pytest.mark.slow
+
 REMEDY = "import Speed at the top of the tasks' module"
 received = []
 

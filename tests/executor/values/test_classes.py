@@ -10,6 +10,8 @@ import pytest
 
 import penstock
 
+pytestmark = pytest.mark.slow
+
 Point = namedtuple("Point", "x y")
 VALUES = [
     Point(1, 2), Counter("aab"), defaultdict(list), Decimal("2.50"), numpy.float32(0.5), bytearray(b"a"),
@@ -66,7 +68,6 @@ with penstock.connect() as client, penstock.Executor(client, queue=QUEUE, bundle
 """
 
 
-@pytest.mark.slow
 def test_the_first_call_of_a_worker_gets_the_classes_of_its_functions_module(desk):
     desk.write("shipping.py", SHIPPING)
     desk.pool("--allow=shipping")
