@@ -842,7 +842,8 @@ class Client(SyncMethods, BaseClient[Producer, Consumer, Message, Job, JobArray,
                 matrices, and pandas data frames and series.
             task: The name of the task, if the queue has several.
             once: An idempotency key. If the same user has submitted a job with this key within 24 hours, that job is
-                returned, and nothing is submitted.
+                returned, and nothing is submitted. The key is refused if that job has another task or queue, or if its
+                queue was deleted.
             **options: The `JobOptions`, such as `priority`, `delay`, `id`, `after` or `cores`.
 
         Raises:

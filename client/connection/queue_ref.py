@@ -4,6 +4,7 @@ import logging
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Protocol
 
+from ...common.errors import InvalidArgument
 from ...protocol.incarnations import INCARNATION, INCARNATIONS
 from ..session.request import Request
 from .steps import AllOf, Steps, raise_in
@@ -11,12 +12,19 @@ from .steps import AllOf, Steps, raise_in
 log = logging.getLogger("penstock")
 
 
-def warn_of_stale_key(once: object, queue: str) -> None:
-    """Log that a request was skipped because its idempotency key was used for another queue, or a deleted one."""
-    log.warning(
-        "nothing is sent to %s, since the key %r was used for another queue, or before this one was deleted: use "
-        "another key", queue, once,
-    )  # fmt: skip
+def make_stale_key_error(queue: str) -> InvalidArgument:
+    """Return the refusal of a request whose idempotency key was used for another queue, or for a deleted one."""
+    error = InvalidArgument(
+        f"nothing is sent to {queue}, since this key of once was used for another queue, or before {queue} was deleted",
+        "use another key",
+    )
+    error._blames_input = False
+    return error
+
+
+def warn_of_stale_key(queue: str) -> None:
+    """Log that a transaction or a redelivered message's output was skipped, although its first queue is gone."""
+    log.warning("%s", make_stale_key_error(queue))
 
 
 class Holder(Protocol):

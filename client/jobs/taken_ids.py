@@ -1,10 +1,10 @@
-"""Checks that the job that has a deduplication id belongs to the same task as the job that joins or replaces it."""
+"""Checks that the job that has an id or a key of `once` belongs to the same task as the job that repeats it."""
 
 from bisect import bisect_left
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from ...common.errors import AlreadyExists
+from ...common.errors import AlreadyExists, InvalidArgument, PermissionDenied
 from ...protocol.bundles import SCRIPT_MODULE
 from ...protocol.headers import BUNDLED, COMMAND, TARGET, TASK, pool_option, without_suffix
 from ...protocol.job_status import UNFINISHED
@@ -35,6 +35,23 @@ def check_same_task(
                 f"the tasks of a queue share its ids, so put the task into the id, as in {f'{task}-{id}'!r}",
                 f"{queue}/{offset}",
             )
+
+
+def check_same_task_of_key(queue: str, header: Mapping[str, Any] | None, offset: int) -> Steps[None]:
+    """Raise InvalidArgument if a repeated `once` has returned a job of another task than the one in `header`."""
+    task = _name_task(header.get(TASK), header) if header else None
+    if not task:
+        return
+
+    try:
+        other_task = (yield from _fetch_tasks(queue, [offset], only_unfinished=False)).get(offset)
+    except PermissionDenied:  # A user who may only push must still be able to repeat a submission.
+        return
+    if other_task and not _is_same_task(task, other_task):
+        raise InvalidArgument(
+            f"this key of once has submitted job {queue}/{offset}, whose task is {other_task} and not {task}",
+            f'give each job its own key, as in once=f"{task}-{{number}}"',
+        )
 
 
 def _fetch_tasks(queue: str, offsets: Sequence[int], only_unfinished: bool) -> Steps[dict[int, str | None]]:

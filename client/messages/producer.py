@@ -28,7 +28,7 @@ from ...protocol.operations import ONCE
 from ..connection.alarm import Alarm
 from ..connection.base_connection import BaseConnection
 from ..connection.closing import Closing
-from ..connection.queue_ref import warn_of_stale_key
+from ..connection.queue_ref import make_stale_key_error, warn_of_stale_key
 from ..connection.steps import Deadline, Steps, Wait
 from ..connection.sync_methods import SyncMethods
 from ..large.stubs import with_stubs
@@ -623,14 +623,18 @@ class BaseProducer[R: BaseReceipt](metaclass=HidingGuesses):
 
         `body` is the broker's reply. If there is an `error`, `refused_count` messages were not stored.
         """
-        if batch.must_match and batch.differs_from_first(body):
-            error = _make_key_error(batch.properties()["once"], self.queue)
+        # The reply has "deleted" if the idempotency key `once` was used for another queue, or before this queue was
+        # deleted. For the batches that Penstock checks itself, `InOrder` refuses that.
+        is_stale = "deleted" in body and not batch.is_checked
+        if batch.must_match and (is_stale or batch.differs_from_first(body)):
+            if batch.differs_from_first(body):
+                error = _make_key_error(batch.properties()["once"], self.queue)
+            else:
+                error = make_stale_key_error(self.queue)
             refused_count = 1
             body = NOT_STORED
-        # The reply has "deleted" if the idempotency key `once` was used for another queue, or before this queue was
-        # deleted. A submission of jobs has a warning of its own.
-        if "deleted" in body and "jobs" not in batch.properties():
-            warn_of_stale_key(batch.properties()["once"], self.queue)
+        elif is_stale:
+            warn_of_stale_key(self.queue)
         # Note how often the broker's Raft term has changed so far, which helps to notice a later restore from a backup.
         batch.terms = self._connection.session.terms.count
         self._batcher.mark_answered(batch, body["offset"], body["index"], error)
@@ -726,10 +730,10 @@ class Producer(SyncMethods, BaseProducer[Receipt], Closing):
             key: The ordering key. A queue with `ordered_by="key"` delivers one message of each key at a time.
             **options: The `SendOptions`, such as `priority`, `delay` or `ttl`, and the idempotency key `once`. If the
                 same user has sent a message with that key within 24 hours, nothing is sent, and the receipt has the
-                first offset. If that message had other content or options, the receipt and `flush` raise
-                `InvalidArgument`, but an ack still stands. That check is left out while the process handles a message
-                that has been delivered before. With tracing, it needs a broker of 0.11.0, and a first message that was
-                traced too.
+                first offset. If that message had other content or options, or its queue was deleted, the receipt and
+                `flush` raise `InvalidArgument`, but an ack still stands. That check is left out while the process
+                handles a message that has been delivered before. With tracing, it needs a broker of 0.11.0, and a first
+                message that was traced too.
 
         Returns:
             A receipt, which gives the message's offset or raises the broker's refusal. If you do not check the receipt,

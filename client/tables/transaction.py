@@ -280,7 +280,7 @@ class BaseTransaction:
         self.differs = bool(body.get("differs"))
         self._is_stale = "deleted" in body
         if self._is_stale:
-            warn_of_stale_key(self._once, body["deleted"])
+            warn_of_stale_key(body["deleted"])
         # If `once` was used before, the offsets belong to the earlier transaction, which may have had a different
         # number of batches.
         for batch, first in zip(self._batches, body["offsets"], strict=False):

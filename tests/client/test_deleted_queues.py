@@ -147,21 +147,16 @@ def test_an_old_handle_is_refused_as_a_parent(client):
     assert client.submit("next", {}, after=old.id).id == "next/0"
 
 
-def test_a_repeated_request_is_skipped_and_only_its_handle_fails(client, caplog):
-    def submit():
-        job = client.submit("work", "old", once="one")
-        children = client.submit_many("next", [1, 2], after=job, on_failure="release", once="children")
-        return job, client.submit_many("work", ["old"] * 2, once="many"), children
-
-    submit()
+def test_a_repeated_request_is_refused_only_if_its_own_queue_was_deleted(client):
+    job = client.submit("work", "old", once="one")
+    client.submit_many("next", [1, 2], after=job, on_failure="release", once="children")
     recreate(client)
-    job, jobs, children = submit()
-    assert (job.id, jobs.id, client.describe("work").next) == ("work/0", "work/1-2", 3)
-    assert caplog.text.count("before, but the queue work was deleted and created again") == 2
+    with pytest.raises(penstock.InvalidArgument, match="before work was deleted"):
+        client.submit("work", "old", once="one")
+    assert client.describe("work").next == 3
+
+    children = client.submit_many("next", [1, 2], after=job, on_failure="release", once="children")
     assert (children.id, children.statuses()) == ("next/0-1", {"queued": 2})
-    for method in (job.result, jobs.results):
-        with pytest.raises(penstock.NotFound, match=RECREATED):
-            method()
 
 
 def test_a_pipeline_neither_shows_nor_retries_the_dead_job_of_a_new_queue(client):

@@ -2,19 +2,24 @@
 
 import pytest
 
+import penstock
 from penstock.testing import Broker
 
 
-def send(client):
-    client.producer("mail").send(b"welcome", once="key").wait()
+def send(client, queue="mail"):
+    client.producer(queue).send(b"welcome", once="key").wait()
 
 
-def send_all(client):
-    client.producer("mail").send_all([b"welcome"], once="key")
+def send_all(client, queue="mail"):
+    client.producer(queue).send_all([b"welcome"], once="key")
 
 
-def submit(client):
-    client.submit("mail", {"to": 1}, once="key")
+def submit(client, queue="mail"):
+    client.submit(queue, {"to": 1}, once="key")
+
+
+def submit_many(client, queue="mail"):
+    client.submit_many(queue, [{"to": 1}, {"to": 2}], once="key")
 
 
 def transact(client):
@@ -22,16 +27,49 @@ def transact(client):
         transaction.send("mail", b"welcome")
 
 
-@pytest.mark.parametrize("fill", [send, send_all, submit, transact])
-def test_a_key_of_a_deleted_queue_gets_one_warning(fill, caplog):
-    with Broker() as broker, broker.connect() as client:
+@pytest.fixture
+def broker():
+    with Broker() as broker:
+        yield broker
+
+
+@pytest.fixture
+def client(broker):
+    with broker.connect() as client:
         client.create_queue("mail")
+        yield client
+
+
+def fill_and_replace_queue(broker, client, fill):
+    fill(client)
+    count = client.describe("mail").ready
+    broker.advance(1)
+    fill(client)
+    assert client.describe("mail").ready == count
+    client.delete("mail")
+    client.create_queue("mail")
+
+
+@pytest.mark.parametrize("fill", [send, send_all, submit, submit_many])
+def test_a_key_of_a_deleted_or_another_queue_is_refused(broker, client, fill, caplog):
+    fill_and_replace_queue(broker, client, fill)
+    with pytest.raises(penstock.InvalidArgument, match="before mail was deleted"):
         fill(client)
-        broker.advance(1)
-        fill(client)
-        assert (client.describe("mail").ready, caplog.messages) == (1, [])
-        client.delete("mail")
-        client.create_queue("mail")
-        fill(client)
-        assert client.describe("mail").ready == 0
-        assert ["use another key" in message for message in caplog.messages] == [True]
+    client.create_queue("other")
+    with pytest.raises(penstock.InvalidArgument):
+        fill(client, "other")
+    assert (client.describe("mail").ready, client.describe("other").ready, caplog.messages) == (0, 0, [])
+
+
+def test_a_transaction_is_skipped_with_one_warning_because_its_other_changes_stand(broker, client, caplog):
+    fill_and_replace_queue(broker, client, transact)
+    transact(client)
+    assert client.describe("mail").ready == 0
+    assert ["use another key" in message for message in caplog.messages] == [True]
+
+
+def test_a_key_never_returns_the_job_of_another_task(client):
+    first = client.submit("mail", {"to": 1}, task="welcome", once="key")
+    assert client.submit("mail", {"to": 2}, task="welcome", once="key").id == first.id
+    with pytest.raises(penstock.InvalidArgument, match="whose task is welcome and not invoice"):
+        client.submit("mail", {"to": 1}, task="invoice", once="key")

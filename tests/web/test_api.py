@@ -151,7 +151,9 @@ def test_a_message_belongs_to_the_trace_of_its_request(web: TestClient, client: 
 
 
 @pytest.mark.slow
-def test_an_idempotency_key_publishes_once(web: TestClient, client: penstock.Client, queue: str) -> None:
+def test_an_idempotency_key_publishes_once(
+    web: TestClient, broker: Broker, client: penstock.Client, queue: str
+) -> None:
     client.create_topic(f"{queue}.topic")
     for path in (f"/queues/{queue}/messages", f"/queues/{queue}/jobs", f"/topics/{queue}.topic/messages"):
         answers = [web.post(f"/v1{path}", content=b"1", headers={"Idempotency-Key": "k" * 300}) for _ in range(3)]
@@ -163,6 +165,12 @@ def test_an_idempotency_key_publishes_once(web: TestClient, client: penstock.Cli
         other = web.post(f"/v1{path}", content=b"2", headers={"Idempotency-Key": "k" * 300})
         assert (other.status_code, "another request" in other.json()["title"]) == (422, True)
     assert client.describe(queue).ready == 2
+
+    broker.advance(0.01)
+    client.delete(queue)
+    client.create_queue(queue)
+    stale = web.post(f"/v1/queues/{queue}/messages", content=b"1", headers={"Idempotency-Key": "k" * 300})
+    assert (stale.status_code, "was deleted" in stale.json()["title"]) == (404, True)
 
 
 def test_leased_messages_are_settled_by_their_tokens(web: TestClient, client: penstock.Client, queue: str) -> None:

@@ -9,7 +9,7 @@ from starlette.requests import ClientDisconnect
 from ...client import AsyncClient, AsyncJob
 from ...client.jobs.call import TTL_OVER
 from ...client.jobs.outcomes import JobOutcome
-from ...common.errors import InvalidArgument, JobFailed, NotFound, PenstockError, Timeout
+from ...common.errors import InvalidArgument, JobFailed, PenstockError, Timeout
 from ...protocol.headers import HTTP_CALL
 from ...protocol.job_status import REFUSED_CALL, JobStatus
 from ...protocol.kinds import Integer
@@ -130,8 +130,6 @@ async def _call_once(
         nonlocal is_repeated
         # The job has no ttl, because it must outlive this request, and a repetition may have another `wait_ms`.
         transaction = await commit_items(client, request, queue, [arguments], once, {HTTP_CALL: True}, **options)
-        if transaction._is_stale:  # The id may belong to another job by now.
-            raise NotFound(f"this Idempotency-Key was used before the queue {queue} was deleted", "use another key")
         is_repeated = transaction.repeated
         return client.job(transaction.sent[0])
 

@@ -12,7 +12,7 @@ from ...client.async_client import AsyncClient
 from ...client.messages.message import BaseMessage
 from ...client.messages.shared_leases import LeasedMessage, SettlementPlan
 from ...client.tables.transaction import BaseTransaction
-from ...common.errors import InvalidArgument, TooLarge
+from ...common.errors import InvalidArgument, NotFound, TooLarge
 from ...protocol.headers import KEY, SET_BY_CLIENTS
 from ...protocol.kinds import FLAG, MAP, ListOf, Text
 from ...protocol.limits import ANSWER_BYTES, LEASES_MAX, REASON_MAX
@@ -104,7 +104,8 @@ async def commit_items(
     """Publish `items` in one transaction, and return the committed transaction.
 
     Bytes are sent as messages, and other values as the arguments of jobs. `once` is the id from the Idempotency-Key.
-    Raise InvalidArgument if a request with other contents has used that id.
+    Raise InvalidArgument if a request with other contents has used that id, and NotFound if the queue was deleted
+    since then.
     """
     # Do not attach tracing headers to idempotent requests. A retry has a different trace but must produce the same
     # message.
@@ -121,6 +122,8 @@ async def commit_items(
                 await asyncio.sleep(0)  # Let other requests run.
     if transaction.differs:
         raise InvalidArgument("this Idempotency-Key was used for another request", "give each request its own key")
+    if transaction._is_stale:  # The ids may belong to other messages by now.
+        raise NotFound(f"this Idempotency-Key was used before the queue {queue} was deleted", "use another key")
     return transaction
 
 
