@@ -104,7 +104,7 @@ class Parameters:
 
         # Move these arguments from `named` to `values`. Before `*args`, all parameters must be passed by position.
         values = []
-        limit = None if star_args else max(required_count, min(preferred_count, self._positional_limit))
+        limit = None if star_args else max(required_count, self._limit_positions(preferred_count, is_written))
         for parameter in self.positional[:limit]:
             has_real_default = parameter.default is not SUPPLIED and parameter.default is not parameter.empty
             if parameter.name not in named and not has_real_default:  # Nothing can fill this gap.
@@ -129,6 +129,13 @@ class Parameters:
         if has_written_keywords and self.guesses_positions and may_see_form:
             return 0
         return None
+
+    def _limit_positions(self, preferred_count: int, is_written: bool) -> int:
+        """Return how many of the first `preferred_count` arguments the wrappers may get by position."""
+        # If the wrappers read both forms, only the form of the written call is known to be right.
+        if is_written and self.guesses_positions:
+            return preferred_count
+        return min(preferred_count, self._positional_limit)
 
     def _check_form(self, args: list[Any], named: Mapping[str, Any]) -> None:
         """Raise InvalidArgument if the form that was chosen for a job with only names may give a wrong result."""

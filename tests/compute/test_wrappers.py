@@ -110,12 +110,11 @@ def test_a_wrapper_without_wraps_gets_positions_and_warns_about_names(client, re
 
 
 @pytest.mark.parametrize(("positional", "seen"), [(None, [0, 7]), (False, [0, 7]), (True, [1, None])])
-def test_a_wrapper_that_reads_args_and_a_key_warns_until_the_task_decides(client, results, caplog, positional, seen):
+def test_a_wrapper_that_reads_args_and_a_key_warns_only_without_a_written_call(client, results, positional, seen):
     task = task_of(wrap(lambda f: lambda *a, **k: [len(a), k.get("customer")]), positional=positional)
-    jobs = task.submit(client, 7), task.submit(client, 7), client.submit("wrapped", {"customer": 7})
-    assert results(task, *jobs) == [seen] * 3
-    warned = [text.count("positional=True") for text in (caplog.text, *(str(job.describe().lines) for job in jobs))]
-    assert warned == [positional is None] * 4
+    jobs = task.submit(client, 7), client.submit("wrapped", {"customer": 7})
+    assert results(task, *jobs) == [task(7) if positional is None else seen, seen]
+    assert [str(job.describe().lines).count("positional=True") for job in jobs] == [0, positional is None]
 
 
 @pytest.mark.parametrize("name", unclear())
