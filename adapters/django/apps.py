@@ -1,9 +1,9 @@
 """Connects Penstock's tasks with Django's transactions and database connections."""
 
-import logging
-
 from django.apps import AppConfig
 from django.conf import settings
+from django.core.exceptions import ImproperlyConfigured
+from django.db.backends.signals import connection_created
 
 
 class PenstockConfig(AppConfig):
@@ -19,8 +19,9 @@ class PenstockConfig(AppConfig):
         from ...compute.tasks.hooks import around_messages, registered
         from . import outbox
         from .connections import HOOKS, fresh_connections
-        from .event_loop import in_request
+        from .event_loop import in_request, record_connection
 
+        connection_created.connect(record_connection)
         defaults.outbox = outbox  # Jobs that are enqueued inside a transaction go into the outbox table.
         # `on_enqueue` hooks run in the thread that has the request's connections.
         if self.apps.is_installed("django_tenants"):
@@ -33,8 +34,10 @@ class PenstockConfig(AppConfig):
 
         # TENANT_APPS and SHARED_APPS are settings of django-tenants.
         if any(app.startswith(self.name) for app in getattr(settings, "TENANT_APPS", ())):
-            logging.getLogger("penstock").warning(
-                "%s must be only in SHARED_APPS: no pool submits the jobs that are left in a tenant's outbox", self.name
+            raise ImproperlyConfigured(
+                f"{self.name} must be only in SHARED_APPS, because no pool submits the jobs that are left in a "
+                "tenant's outbox. Remove it from TENANT_APPS, and drop the table penstock_outbox from each tenant's "
+                "schema that has one."
             )
 
         # Give each job and message usable database connections. Register the hooks only once.

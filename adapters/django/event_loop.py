@@ -1,7 +1,6 @@
 """Passes work between an event loop and the thread in which Django runs the queries of its coroutines."""
 
 import asyncio
-import logging
 import os
 import threading
 from collections.abc import Awaitable, Callable, Iterator
@@ -9,6 +8,7 @@ from concurrent.futures import Executor, wait
 from contextlib import contextmanager
 from contextvars import copy_context
 from typing import Any, Final, cast
+from weakref import WeakKeyDictionary
 
 from asgiref.sync import AsyncToSync, SyncToAsync, async_to_sync, sync_to_async
 from django.db import connections
@@ -18,6 +18,14 @@ from ...compute.tasks.current_job import cancellable
 from .schema_choices import drop_inherited
 
 BUSY_TIMEOUT_S: Final = 5.0
+
+# The database connections of each thread, by alias. Django shows a thread only its own connections.
+_connections_by_thread = WeakKeyDictionary[threading.Thread, dict[str, Any]]()
+
+
+def record_connection(connection: Any, **_: Any) -> None:
+    """Remember which thread has opened a database connection. This receives Django's signal `connection_created`."""
+    _connections_by_thread.setdefault(threading.current_thread(), {})[connection.alias] = connection
 
 
 def is_in_loop() -> bool:
@@ -55,8 +63,22 @@ def _hide_loop() -> Iterator[None]:
 def _has_connections(thread: Executor | None) -> bool:
     """Return whether this thread has a transaction, or is itself the `thread` that runs the queries."""
     blocks = (block for connection in connections.all(initialized_only=True) for block in connection.atomic_blocks)
-    threads = *getattr(thread, "_threads", ()), getattr(thread, "_work_thread", None)
-    return threading.current_thread() in threads or not all(block._from_testcase for block in blocks)
+    return threading.current_thread() in _list_threads(thread) or not all(block._from_testcase for block in blocks)
+
+
+def _list_threads(executor: Executor | None) -> list[threading.Thread]:
+    """Return the threads of a thread pool, or the thread that has called `async_to_sync`."""
+    return [*filter(None, (*getattr(executor, "_threads", ()), getattr(executor, "_work_thread", None)))]
+
+
+def _is_in_transaction(executor: Executor | None) -> bool:
+    """Return whether another thread, which runs the queries, is in an `atomic` block that is not a `TestCase`'s."""
+    return any(
+        not block._from_testcase
+        for thread in _list_threads(executor)
+        for connection in [*_connections_by_thread.get(thread, {}).values()]
+        for block in [*connection.atomic_blocks]
+    )
 
 
 async def await_in_request[T](function: Callable[[], T]) -> T:
@@ -79,7 +101,7 @@ def in_request[T](function: Callable[[], T], is_optional: bool = False) -> T:
 
     This is `sync_to_async` for code that cannot await. That thread may be waiting for the blocked event loop, so raise
     Timeout if it does not start the function within `BUSY_TIMEOUT_S`. With `is_optional`, the function then runs in
-    this thread instead, with a warning.
+    this thread instead, unless the other thread is in a transaction.
     """
     if can_query():
         return function()
@@ -98,10 +120,8 @@ def in_request[T](function: Callable[[], T], is_optional: bool = False) -> T:
 
     # `cancel` succeeds only if the function has not started. Once it has started, wait for its result.
     if future is not None and not wait([future], BUSY_TIMEOUT_S).done and future.cancel():
-        error = Timeout("the thread with the database connections is busy", "write `await task.aenqueue(...)`")
-        if not is_optional:
-            raise error
-        logging.getLogger("penstock").warning("a job does not wait for any transaction, because %s", error)
+        if not is_optional or _is_in_transaction(thread):
+            raise Timeout("the thread with the database connections is busy", "write `await task.aenqueue(...)`")
         future = None
 
     return function() if future is None else future.result()

@@ -36,6 +36,43 @@ def test_the_tests_of_the_page_and_of_the_adapter_pass(project):
     assert "Ran 16 tests" in project.run(*MANAGE, "test", "--exclude-tag", "long").stderr
 
 
+BUSY_THREAD = """
+import asyncio, threading
+import penstock
+from asgiref.sync import async_to_sync, sync_to_async
+from django.db import transaction
+from penstock.adapters.django import event_loop
+from shop.tasks import welcome
+
+event_loop.BUSY_TIMEOUT_S = 0.1
+
+async def enqueue_beside_a_query():
+    started, finish = threading.Event(), threading.Event()
+    query = asyncio.create_task(sync_to_async(lambda: (started.set(), finish.wait(60)))())
+    await asyncio.to_thread(started.wait, 60)
+    try:
+        welcome.enqueue(1)
+        print("submitted")
+    except penstock.Timeout:
+        print("refused")
+    finally:
+        finish.set()
+        await query
+
+with transaction.atomic():
+    async_to_sync(enqueue_beside_a_query)()
+async_to_sync(enqueue_beside_a_query)()
+"""
+
+
+@pytest.mark.long
+def test_a_job_never_passes_the_transaction_of_a_busy_thread(project):
+    project.run(*MANAGE, "migrate")
+    project.write("busy.py", BUSY_THREAD)
+    assert project.run(*MANAGE, "shell", "-v", "0", "-c", "import busy").stdout.split() == ["refused", "submitted"]
+    assert project.client.describe("default").ready == 1
+
+
 @pytest.mark.long
 def test_older_results_are_found_in_unusual_queues(project):
     project.write("shop/test_adapter.py", Path(__file__).with_name("shop_tests.py").read_text())

@@ -406,7 +406,7 @@ def test_a_job_runs_in_the_schema_of_its_request(project, new_database):
             assert project.client.job(child).result(60) == tenant
     assert "schema is unknown" in project.client.submit("default", {}, task="spawning", tenant="bolt").result(60)
     configure(project, TENANT_APPS=shared)
-    assert "must be only in SHARED_APPS" in project.run(*MANAGE, "check").stderr
+    assert "must be only in SHARED_APPS" in project.run(*MANAGE, "check", code=1).stderr
 
 
 WITH_ASYNCPG = """
