@@ -57,11 +57,11 @@ def text_of(data: bytes, name: str, encoding: str | None = None, hint: str = SAV
 
 
 def text_lines(file: BinaryIO, name: str = "stdin", size_max: int = LINE_MAX) -> Iterator[str]:
-    """Yield the lines of a file without their line endings.
+    """Yield the lines of a file without their line endings. In a file without any LF, a CR ends a line.
 
     Raises InvalidArgument at the first invalid line, and TooLarge at a line of more than `size_max` bytes.
     """
-    for number, line in enumerate(byte_lines(file, name, size_max), 1):
+    for number, line in enumerate(byte_lines(file, name, size_max, is_text=True), 1):
         try:
             text = line.decode()
         except UnicodeDecodeError as error:
@@ -80,9 +80,10 @@ def is_utf16(file: BinaryIO) -> bool:
     return peek is not None and peek(len(UTF16_BOMS[0])).startswith(UTF16_BOMS)
 
 
-def byte_lines(file: BinaryIO, name: str = "stdin", size_max: int = LINE_MAX) -> Iterator[bytes]:
+def byte_lines(file: BinaryIO, name: str = "stdin", size_max: int = LINE_MAX, is_text: bool = False) -> Iterator[bytes]:
     """Yield the lines of a file as bytes, without line endings. A UTF-16 file is converted to UTF-8.
 
+    With `is_text`, a CR ends a line in a file that has no LF. Otherwise the CR may belong to a message, as in HL7.
     Raises TooLarge as soon as a line is known to have more than `size_max` bytes.
     """
     for number, raw_line in enumerate(_join_lines(_read_parts(file, name), name, size_max)):
@@ -90,6 +91,9 @@ def byte_lines(file: BinaryIO, name: str = "stdin", size_max: int = LINE_MAX) ->
         line = raw_line.removeprefix(UTF8_BOM).rstrip(b"\r\n")
         # Check only the first line, whose number is 0.
         if not number and b"\r" in line:
+            if is_text and not raw_line.endswith(b"\n"):
+                yield from line.split(b"\r")
+                return
             log.warning(
                 "%s, line 1 contains carriage returns (CR), which do not end a line. If the file has CR line endings, "
                 "convert it: tr '\\r' '\\n'",

@@ -102,3 +102,9 @@ def test_json_may_be_deep() -> None:
     for _ in range(PAIRS - 1):
         value = value["a"][0]
     assert value == {"a": []}
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16"])
+def test_a_carriage_return_ends_a_line_only_in_a_file_without_line_feeds(encoding: str) -> None:
+    assert [*text_lines(io.BytesIO("a\r\rb\r".encode(encoding)))] == ["a", "", "b"]
+    assert [*text_lines(io.BytesIO("tr -d '\r'\nb\rc".encode(encoding)))] == ["tr -d '\r'", "b\rc"]
