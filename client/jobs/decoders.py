@@ -150,7 +150,7 @@ class Decoders:
             raise InvalidArgument(text)
         if not self._has_warned:
             self._has_warned = True
-            log.warning("%s. You get plain values, such as a string for a Decimal.", text)
+            log.warning("%s. You get plain values, such as a dictionary for a dataclass.", text)
 
 
 def unwrap_django_result(result: Any) -> Any:
