@@ -174,6 +174,9 @@ class Backend(BaseTaskBackend):
     def get_result(self, result_id: str) -> Any:
         """Return the `TaskResult` with this id, from an outbox or else from the broker.
 
+        After the queue's `unique` time, the job is found by searching the arguments that the broker has kept. That may
+        miss a cancelled job beyond `max_kept_arguments`, and any job if that option is 0.
+
         Raise TaskResultDoesNotExist if the id is malformed or unknown, or if the result is no longer kept.
         """
         _, relay = _import_modules()

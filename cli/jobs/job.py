@@ -192,8 +192,11 @@ def result(
     retried_as. Of arguments above the queue's --max-kept-arguments, by default 1 KiB, only the small values are
     written. To save all jobs of a queue, give its name as ID.
 
-    The file starts with a byte order mark for Excel, and has lists and nested dictionaries as JSON. Read the JSON of a
-    data frame with pandas.DataFrame.from_dict(value, orient="tight").
+    The file starts with a byte order mark for Excel, and has lists and nested dictionaries as JSON. A data frame is
+    JSON in one cell, also with --parquet, and so is a Series in a CSV file.
+
+    Read the JSON of a data frame with pandas.DataFrame.from_dict(value, orient="tight"). Its dates and infinities are
+    strings, which `astype` converts. pandas reads integers beside gaps as floats, which are exact only up to 2**53.
 
     A string that a spreadsheet would take for a number, a date or a formula starts with an apostrophe. Some
     spreadsheets split cells at semicolons, tabs or line breaks, so a formula after those gets an apostrophe too: a;=3+3

@@ -179,6 +179,14 @@ def submit(
     the types of the columns. If a cell is ambiguous, nothing is submitted. The objects of a JSON file become jobs as
     they are, so options such as --type and --skip-totals are refused for JSON.
 
+    With --tasks, a column that has no parameter's exact name may differ from it in case, and have spaces or hyphens for
+    underscores. Spaces outside quotation marks are removed. A merged cell applies to each of its rows, and a named
+    index is a column. An unnamed index of integers is skipped. Other row names, as R writes them, become the label
+    `row`.
+
+    A JSON file has one object on each line, or one array of objects, whose items count as lines in errors. A line may
+    have 64 MiB, and a file 256 MiB after unpacking. JSON Lines files may have any size.
+
     If the queue fills up partway, the command prints the ids of the jobs that were accepted, and an error.
 
     With --wait, the command prints the results instead of the ids, in submission order. The exit code is then 1 if a
