@@ -44,12 +44,14 @@ def retry_jobs(
     spans = [*spans]
     retried = list[Retried]()
     plans = yield from apply_to_spans("job_retry_plan", queue, spans)
+    for plan in plans:
+        _refuse_forgotten(queue, plan)
     if checks_steps:
         yield from check_saved_steps(job for plan in plans for job in _list_reruns(queue, plan["runs"]))
 
-    # In the common case, no plan has runs or a forgotten job, so no job needs special care. All dead letters are then
-    # moved back in bulk, with concurrent requests that can share commits.
-    if not any(plan["runs"] or plan["forgotten"] is not None for plan in plans):
+    # In the common case, no plan has runs, so no job needs special care. All dead letters are then moved back in bulk,
+    # with concurrent requests that can share commits.
+    if not any(plan["runs"] for plan in plans):
         return (yield from finish_retry(queue, (yield from _move_letters(queue, spans, fresh)), should_warn))
 
     # Otherwise follow a fresh plan for each part. The steps get no idempotency keys.
@@ -261,18 +263,22 @@ def _read_jobs(queue: str, offsets: Iterable[int]) -> Steps[dict[int, Mapping[st
 def _fetch_plan(op: str, args: Mapping[str, Any]) -> Steps[list[Run]]:
     """Return the broker's plan for the retry request `op`, or [] if no plan is needed or available.
 
-    Logs a warning if a job was forgotten, and so cannot take the new results of its parents.
+    Raises InvalidArgument if a job was forgotten, and so cannot take the new results of its parents.
     """
     try:
         plan = (yield Request(f"{op}_plan", {**args})).body
     except InvalidArgument, NotFound, PermissionDenied:  # The retry itself will report what is wrong.
         return []
-    if plan["forgotten"] is not None:
-        log.warning(
-            "job %s/%d was forgotten, so its retry cannot take the new results of its parents: submit it again",
-            args["queue"], plan["forgotten"],
-        )  # fmt: skip
+    _refuse_forgotten(args["queue"], plan)
     return [*plan["runs"]]
+
+
+def _refuse_forgotten(queue: str, plan: Mapping[str, Any]) -> None:
+    if plan["forgotten"] is not None:
+        raise InvalidArgument(
+            f"job {queue}/{plan['forgotten']} was forgotten, so its retry cannot take the new results of its parents",
+            "submit that job again, and retry any others by their ids",
+        )
 
 
 def _read_steps(prefix: str) -> Steps[list[dict[str, Any]]]:

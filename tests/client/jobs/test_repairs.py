@@ -246,12 +246,14 @@ def test_the_warning_about_a_cancelled_retry_covers_every_job(lab, caplog):
     assert "the retry second/3 is cancelled" in caplog.text
 
 
-def test_a_forgotten_job_that_keeps_its_old_parent_causes_a_warning(lab, caplog):
+def test_a_forgotten_job_is_not_retried_with_its_old_parent(lab):
     parent, jobs = lab.kill_mixed_jobs()
     lab.run_again(parent)
     jobs[1].forget()
-    assert len(lab.client.retry_dead("second")) == 4
-    assert f"job {jobs[1].id} was forgotten" in caplog.text
+    with pytest.raises(penstock.InvalidArgument, match=f"job {jobs[1].id} was forgotten"):
+        lab.client.retry_dead("second")
+    assert lab.client.describe("second.dead").ready == 4
+    assert len(lab.client.job_array("second/0-3").retry()) == 3
 
 
 @pytest.mark.parametrize("way", ["queue", "array", "job"])
