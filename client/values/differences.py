@@ -145,7 +145,8 @@ def _refuse_lost_attributes(sent: Any, arrived: Any, label: str) -> None:
         if _differs(value, arrived_value) and not _differs(arrived_value, getattr(_rebuild(sent), name, arrived_value)):
             raise InvalidArgument(
                 f"{label}.{name} is not a field of {type(sent).__name__}, so its value would not arrive",
-                f"declare it as a field, as in `{name.lstrip('_')}: {type(value).__name__}`, or pass it separately",
+                f"declare it as a field, as in `{name.lstrip('_')}: {type(value).__name__}`, or pass it separately. "
+                "If it is only a cache, make it a functools.cached_property",
             )
 
 
