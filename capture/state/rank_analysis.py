@@ -1,5 +1,7 @@
 """Reads the source of a module, to find what it derives from an MPI communicator. `analyze_module` is the entry point.
 
+An environment variable in which the launcher passes the rank or the size counts as a communicator.
+
 Reading the source proves only the common cases. So everything else that a module touches on import is a *suspect* if
 the module uses a communicator then.
 
@@ -22,9 +24,12 @@ from ..code.keys import Key, value_at
 from ..code.script import pairs_in, script_texts, split_dotted_name, top_level
 from ..objects.contents import is_own_module
 from .reach import Reach
+from .seeds import NEVER, find_call_time
 
 _TASK_METHODS = ("options",), ("submit",), ("submit_many",), ("enqueue",)  # These methods do not call their function.
 _SETS_VARIABLE = re.compile(r"^(?:os\.)?environ(?:\[|\.setdefault\()'(\w+)'")
+_RANK_VARIABLE = r"(?:PMIX?|OMPI_COMM_WORLD|MV2_COMM_WORLD)_\w*(?:RANK|SIZE)|SLURM_(?:PROC|LOCAL)ID"
+_QUOTED_RANK_VARIABLE = rf"""["'](?:{_RANK_VARIABLE})""".encode()
 _analyses: dict[object, _RankAnalysis] = {}
 
 
@@ -84,7 +89,7 @@ class _RankAnalysis:
 
     def _uses_communicator(self, nodes: Iterable[ast.AST]) -> bool:
         """Return whether some nodes do more with a communicator than to give it a name."""
-        candidates = (node for node in nodes if isinstance(node, ast.Call | ast.Attribute | ast.Name))
+        candidates = (node for node in nodes if isinstance(node, ast.Call | ast.Attribute | ast.Name | ast.Subscript))
         candidates = (
             node for node in candidates if not is_communicator(value_at((self._module, *split_dotted_name(node))))
         )
@@ -185,7 +190,9 @@ class _RankAnalysis:
     def _names_rank_value(self, node: ast.AST) -> bool:
         """Return what `_depends_on_rank` returns, but only for the node itself, without its children."""
         if isinstance(node, ast.alias):  # a name in an import statement
-            return node.name == "COMM_WORLD"
+            return node.name == "COMM_WORLD" and _has_mpi()
+        if _reads_rank_variable(node):
+            return True
         names = split_dotted_name(node.func if isinstance(node, ast.Call) else node)
         if not names:
             return False
@@ -197,9 +204,27 @@ class _RankAnalysis:
             module = inner.__name__
         analysis = self if module == self._module else analyze_module(module)
 
-        if "COMM_WORLD" in names or is_communicator(value_at((module, names[0]))) or names in analysis.values:
+        names_world = "COMM_WORLD" in names and _has_mpi()
+        if names_world or is_communicator(value_at((module, names[0]))) or names in analysis.values:
             return True
         return isinstance(node, ast.Call) and names[0] in analysis.functions and names[1:2] not in _TASK_METHODS
+
+
+def _reads_rank_variable(node: ast.AST) -> bool:
+    """Return whether a node looks up one of the launcher's variables, as `os.getenv("PMI_RANK")` does."""
+    match node:
+        case ast.Call(_, [ast.Constant(str(name)), *_]) | ast.Subscript(_, ast.Constant(str(name)), ast.Load()):
+            return bool(re.fullmatch(_RANK_VARIABLE, name))
+    return False
+
+
+def _has_mpi() -> bool:
+    return "mpi4py.MPI" in sys.modules
+
+
+def may_know_rank() -> bool:
+    """Return whether this program may have asked for its rank. Otherwise no module needs an analysis."""
+    return _has_mpi() or find_call_time(_QUOTED_RANK_VARIABLE) != NEVER
 
 
 def _find_literal_targets(tree: ast.Module) -> set[ast.Name]:
@@ -226,7 +251,7 @@ def analyze_module(module: str) -> _RankAnalysis:
     """Return the cached analysis of a module. It is empty unless the module is the script or the user's own."""
     loaded = sys.modules.get(module)
     # A reload gives the module a new spec, and a new notebook cell adds to the script. Both need a new analysis.
-    cache_key = module, id(getattr(loaded, "__spec__", None)), len(script_texts())
+    cache_key = module, id(getattr(loaded, "__spec__", None)), len(script_texts()), _has_mpi()
     if cache_key not in _analyses:
         analysis = _analyses[cache_key] = _RankAnalysis(module)  # Modules may import each other.
         # Each text is read twice. The second pass finds the functions that use a later definition.

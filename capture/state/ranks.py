@@ -12,36 +12,30 @@ A *key* is a tuple of a module's name and the attributes that lead to a value, a
 that they can reach. A value *has identity* if a copy cannot replace it.
 """
 
-import ast
 import os
 import re
-import sys
-from collections.abc import Collection, Iterable, Iterator
-from contextlib import suppress
-from types import FunctionType, ModuleType
+from collections.abc import Collection, Iterable
+from types import FunctionType
 from typing import Any
 
 from ...common.errors import InvalidArgument
 from ...common.warnings import warn_once
-from ...sources.modules import collect_reachable, find_user_modules, imports_in, sources_of
+from ...sources.modules import collect_reachable, find_user_modules, imports_in
 from ..code.keys import MISSING, Key, has_identity, value_at
 from ..code.script import script_texts
 from ..code.statements import list_assigned_keys, list_called_keys, setter_calls
 from ..objects.contents import has_chosen_seed, is_generator, is_importable, is_own_module
-from .rank_analysis import analyze_module, is_communicator
+from .rank_analysis import analyze_module, is_communicator, may_know_rank
 from .reach import Reach, uses_of
 from .seeds import ON_IMPORT, digest_of_generators, may_seed_own_generators, repetition_warning, seeds_of_program
 
 _DYNAMIC = re.compile(r"\b(setattr|vars|__dict__|exec)\b")  # With these, a script can change any global unseen.
-_READS_RANK = re.compile(
-    r"""[(\[]["']((?:PMIX?|OMPI_COMM_WORLD|MV2_COMM_WORLD)_\w*(?:RANK|SIZE)|SLURM_(?:PROC|LOCAL)ID)"""
-)
 _SETS_LOGGING = frozenset({"basicConfig", "addHandler", "setLevel", "dictConfig", "fileConfig"})
 
 
 def is_of_rank(key: Key) -> bool:
     """Return whether a global or a class attribute would have another value on another MPI rank."""
-    return "mpi4py.MPI" in sys.modules and key[1:] in analyze_module(key[0]).values
+    return may_know_rank() and key[1:] in analyze_module(key[0]).values
 
 
 def find_rank_keys(keys: Iterable[Key]) -> dict[Key, bool]:
@@ -50,7 +44,7 @@ def find_rank_keys(keys: Iterable[Key]) -> dict[Key, bool]:
     These are the values that depend on the rank, and the suspects that the script does not visibly change. The choice
     is certainly right if the value provably depends on the rank, and the script has no way to change it.
     """
-    if "mpi4py.MPI" not in sys.modules:
+    if not may_know_rank():
         return {}
 
     suspects = _find_suspects()
@@ -103,7 +97,7 @@ def surroundings_of_ranks() -> dict[str, Any]:
 
 def _find_suspects() -> set[str]:
     """Return the suspects of all the user's modules."""
-    if "mpi4py.MPI" not in sys.modules:
+    if not may_know_rank():
         return set()
     modules = filter(is_importable, find_user_modules())
     return {name for module in modules for name in analyze_module(module).suspects}
@@ -127,7 +121,7 @@ def check_mpi_call(roots: Collection[Any], are_draws_watched: bool) -> None:
     _refuse_rank_globals(reach)
 
     # Everything else is only a warning.
-    if "mpi4py.MPI" in sys.modules and (example := analyze_module("__main__").example):
+    if may_know_rank() and (example := analyze_module("__main__").example):
         warn_once(
             f"the script uses MPI as a single rank, and the ranks of a call do not repeat that: if {example} "
             "depends on the rank or on the number of ranks, move it into the call"
@@ -142,8 +136,6 @@ def check_mpi_call(roots: Collection[Any], are_draws_watched: bool) -> None:
             "rank 0 of 1: write the output at the end of the call instead"
         )
 
-    _warn_of_rank_variables_in_script(roots)
-    _warn_of_rank_variables_in_modules(reach)
     _check_generators(reach, are_draws_watched)
 
 
@@ -173,46 +165,6 @@ def _warn_of_script_changes() -> None:
             warn_once(
                 f"the script changes {name}, which a module uses together with MPI on import, so the ranks may get "
                 "other values than under mpiexec: change it and import that module inside the call"
-            )
-
-
-def _warn_of_rank_variables_in_script(roots: Collection[Any]) -> None:
-    """Warn if the script reads the rank from the environment, outside the definitions that the call uses."""
-    used = {str(root.__qualname__).partition(".")[0] for root in roots if isinstance(root, type | FunctionType)}
-    for name in _READS_RANK.findall("\n".join(_list_other_statements(used))):
-        warn_once(f"the script reads {name}, but the ranks of a call do not run the script: read it inside the call")
-
-
-def _warn_of_rank_variables_in_modules(reach: Reach) -> None:
-    """Warn if a module reads the rank from the environment, and name the call's globals that may come from it."""
-    user_modules = {name: sys.modules[name] for name in filter(is_importable, find_user_modules())}
-    for module, source in sources_of(user_modules).items():
-        match = _READS_RANK.search(os.fsdecode(source.text))
-        if match is None:
-            continue
-
-        variable = match[1]
-        warn_once(
-            f"{module} reads {variable}, which the script does not have: whatever the script derives from it is "
-            "the same on all ranks, so compute that inside the call"
-        )
-
-        # The script may have imported a value from this module, and then sends its own copy to all ranks.
-        data_names = sorted(name for name in reach.script_globals if not callable(value_at(("__main__", name))))
-        for name in data_names:
-            value = value_at((module, name))
-            if value is not MISSING and not isinstance(value, ModuleType):
-                warn_once(f"all ranks get the script's {name}: if it depends on {variable}, write {module}.{name}")
-
-
-def _list_other_statements(used: set[str]) -> Iterator[str]:
-    """Yield the statements of the script, except the definitions that a call uses."""
-    for text in filter(_READS_RANK.search, map(os.fsdecode, script_texts())):
-        with suppress(SyntaxError, ValueError):
-            yield from (
-                ast.unparse(statement)
-                for statement in ast.parse(text).body
-                if getattr(statement, "name", "") not in used
             )
 
 

@@ -53,7 +53,7 @@ def seeds_of_program() -> dict[str, int]:
     The time is ON_IMPORT or LATER, and is found by searching the sources for calls that set a seed.
     """
     return {
-        package: _find_call_time(_HIDDEN_SEEDING[package] if package == "random" else _SEEDING) or LATER
+        package: find_call_time(_HIDDEN_SEEDING[package] if package == "random" else _SEEDING) or LATER
         for package, _ in _list_seeded_generators()
     }
 
@@ -67,7 +67,7 @@ def digest_seeds() -> dict[str, str]:
 
 def may_seed_own_generators(when: int = LATER) -> bool:
     """Return whether the user's sources give a seed to some generator, at this time or later."""
-    return _find_call_time(_OWN_SEEDING) >= when
+    return find_call_time(_OWN_SEEDING) >= when
 
 
 def digest_of_generators(objects: Iterable[Any]) -> bytes:
@@ -99,7 +99,7 @@ def _is_seeded(package: str, generator: Any) -> bool:
             return True
     elif generator.initial_seed() < 2**32:  # PyTorch starts with a larger number.
         return True
-    return _find_call_time(_HIDDEN_SEEDING[package]) != NEVER
+    return find_call_time(_HIDDEN_SEEDING[package]) != NEVER
 
 
 @lru_cache(maxsize=1)
@@ -137,7 +137,8 @@ def _dump_state(generator: Any) -> bytes:
     return pickle.dumps(getattr(generator, "_bit_generator", generator).state)
 
 
-def _find_call_time(pattern: bytes) -> int:
+def find_call_time(pattern: bytes) -> int:
+    """Return NEVER, ON_IMPORT or LATER for the latest call in the user's sources that matches a pattern."""
     return _search_sources(pattern, len(sys.modules), len(script_texts()))
 
 

@@ -96,7 +96,7 @@ def test_mpi_calls_get_warnings_if_their_ranks_or_calls_may_draw_the_same_number
         rank = int(os.environ.get("PMI_RANK", 0))
     """)
     seeded, unseeded, own, shared, _ = done.stderr.split("next\n")
-    assert ("the script reads PMI_RANK" in seeded, "random" in seeded) == (True, False)
+    assert ("PMI_RANK" in seeded, "random" in seeded) == (True, False)
     assert "all ranks get copies" in unseeded
     assert "noise.own, so separate calls may draw the same" in own
     assert "generator of random, so separate calls may draw the same" in shared

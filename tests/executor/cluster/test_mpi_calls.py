@@ -595,16 +595,35 @@ def test_the_warnings_about_an_mpi_call_are_repeated_when_its_result_is_reused(d
         assert (count in printed, printed.count("uses MPI as a single rank")) == (True, 1)
 
 
-def test_a_value_from_a_module_that_reads_the_rank_from_a_variable_gets_a_warning(desk):
-    desk.write("parts.py", "import os\nPART = int(os.environ.get('PMI_RANK', 0))")
-    done = desk.python("""
-        import penstock
+@pytest.mark.long
+def test_a_rank_from_a_variable_is_each_ranks_own_in_a_module_and_is_refused_in_the_script(desk):
+    desk.write("parts.py", "import os\nPART = int(os.getenv('PMI_RANK') or os.getenv('OMPI_COMM_WORLD_RANK', 0))")
+    definitions = """
+        import os, parts, penstock
         from parts import PART
 
-        with penstock.Executor.local(ranks=2) as executor:
-            executor.submit(lambda: PART).result()
-    """)
-    assert "if it depends on PMI_RANK, write parts.PART" in done.stderr
+        rank = int(os.environ.get("PMI_RANK", 0))
+
+        def gather():
+            from mpi4py.MPI import COMM_WORLD
+            return COMM_WORLD.allgather(parts.PART)
+    """
+    desk.write("plain.py", definitions + "\n        if (found := gather()) and not PART: print(found)")
+    control = desk.run(Path(sys.executable).with_name("mpiexec"), "-n", "2", sys.executable, "plain.py")
+    calls = """
+        with penstock.Executor.local(max_workers=2) as executor:
+            print(executor.options(ranks=2).submit(gather).result())
+            for function in lambda: PART, lambda: rank:
+                assert executor.submit(function).result() == 0
+                try:
+                    executor.options(ranks=2).submit(function)
+                except penstock.InvalidArgument as error:
+                    print(error.message.partition(" with MPI")[0])
+    """
+    assert (
+        desk.python(definitions + calls).stdout
+        == f"{control.stdout}the script computes PART\nthe script computes rank\n"
+    )
 
 
 @pytest.mark.long
@@ -634,7 +653,7 @@ def test_the_warnings_of_ranks_appear_once_in_each_run_despite_much_output(desk,
 def test_a_value_from_a_function_that_reads_the_rank_from_a_variable_gets_a_warning(desk):
     desk.write("parts.py", "import os\ndef part(): return int(os.environ.get('PMI_RANK', 0))")
     script = "import penstock, parts\nwith penstock.Executor.local(ranks=2) as it: it.submit(abs, parts.part())"
-    assert "parts reads PMI_RANK, which the script does not have" in desk.python(script).stderr
+    assert "if `parts.part()`" in desk.python(script).stderr
 
 
 @pytest.mark.long
