@@ -245,7 +245,7 @@ class CallMaker:
                     self._refresh()
 
                 # Pickle the call together with the program's code if possible. Otherwise send its name or one pickle.
-                if may_send_code and options.is_pickled and not self.program.is_refused:
+                if may_send_code and options.is_pickled:
                     task, body, header = self._pickle_call(function, args, kwargs, prepared, is_final, used_values)
                 else:
                     task, body = function_job(
@@ -391,10 +391,7 @@ class CallMaker:
             findings = self._new_findings()
             used_values = list[str]()
             pickled = self._dump_function(function, findings)
-            # This stores the bundle, which shows whether the broker refuses it. The header itself is not needed yet.
-            self._make_header(findings.modules, findings.has_code)
-            if self.program.is_refused:
-                return None
+            self._make_header(findings.modules, findings.has_code)  # This stores the bundle.
 
             # Send the state that the function and the initializer can reach once, for all calls of the `map`.
             initializer_roots = self._initializer_findings.roots if self._initializer_findings else {}
@@ -415,7 +412,7 @@ class CallMaker:
         their caches depend on. `mark` is the fingerprint of their code.
         """
         with self._lock:
-            if self.options.wishes is None or self.program.is_refused:
+            if self.options.wishes is None:
                 return {}, frozenset()
             parts = self.state.parts_of([function, *hooks, *filter(None, [self.options.initializer])], mark)
             # A stored result must not answer a call that would be refused.
@@ -431,10 +428,7 @@ class CallMaker:
 
     def sends_code(self) -> bool:
         """Return whether pickled calls run this program's modules, rather than the pool's own files."""
-        with self._lock:
-            if self.options.wishes is not None and not self.options.is_local:
-                self._make_header((), has_code=False)  # Only storing the bundle shows whether the broker refuses it.
-            return self.options.wishes is not None and not self.program.is_refused
+        return self.options.wishes is not None
 
     def takes_blocks(self) -> bool:
         """Return whether this executor's calls can be sent in blocks. Pickled calls need the bundle for that."""
@@ -599,11 +593,6 @@ class CallMaker:
             expiry_s = time.monotonic() + self._header_reuse_s
             header = self._make_header(findings.modules, findings.has_code)
             self._map_header_cache = findings, expiry_s, header
-
-        # Without the bundle, the call is sent as one pickle.
-        if self.program.is_refused:
-            task, body = function_job(function, args, kwargs, options.is_pickled, is_final, options.pickled_results)
-            return task, body, header
 
         # Update the state, and keep the function's stored values for as long as this call needs them.
         self.latest_roots = findings.roots

@@ -13,7 +13,7 @@ from typing import Any, Final, NamedTuple
 
 from ...capture.code.bundle import BUNDLE_BYTES_MAX, Bundle, digest_of, only_digests
 from ...capture.code.surroundings import definitions_in, imports_of, library_versions, matching_files, read_variables
-from ...common.errors import InvalidArgument, LimitReached, PermissionDenied, TooLarge
+from ...common.errors import InvalidArgument, TooLarge
 from ...common.system.file_system import identify_disk
 from ...common.units import size_text
 from ...protocol.bundles import SCRIPT_MODULE, Reference
@@ -37,10 +37,7 @@ from ..jobs.functions import EVERYTHING
 from ..types.info import PoolOffer
 from .kept import CodeStore
 
-log = logging.getLogger("penstock")
-
 SCAN_INTERVAL_S: Final = 0.1  # the minimum seconds between two full scans for changed modules and files
-_REFUSALS: Final = (PermissionDenied, InvalidArgument, LimitReached)
 _SPEC: Final = attrgetter("__spec__")
 
 
@@ -72,7 +69,6 @@ class Program:
         self.code_store = CodeStore(connection, Reference(queue, "", os.urandom(6).hex(), "", ""))
         self.initializer = b""  # the executor's packed initializer, if it has one
         self.initial_values: list[str] = []  # the names of the initializer's large values
-        self.is_refused = False  # true if the broker refuses to store this client's bundles
         self._settings = settings
         self.directory = os.getcwd()
 
@@ -123,28 +119,18 @@ class Program:
     def header(self, bundle: Bundle, has_sources: bool) -> dict[str, str] | None:
         """Return the job header that refers to this bundle, or None if `store` has to store the bundle first."""
         is_stored = self._stored[0] is bundle and self._stored[1] == has_sources
-        return self._header if self.is_refused or (is_stored and self.code_store.has(self._digest)) else None
+        return self._header if is_stored and self.code_store.has(self._digest) else None
 
     def store(self, bundle: Bundle, has_sources: bool) -> Steps[dict[str, str]]:
         """Store the bundle in the broker, and return the job header that refers to it.
 
-        Unless `has_sources` is true, only the hashes of the modules are stored. If the broker refuses the bundle, a
-        warning is logged and the header is empty, so jobs are sent without it. If the settings have `is_isolated`, the
-        error is raised instead.
+        Unless `has_sources` is true, only the hashes of the modules are stored.
         """
         data = (self._without_secrets(bundle) if has_sources else only_digests(bundle)).pack()
         _check_size(len(data))
         digest = digest_of(data)
 
-        try:
-            yield from self.code_store.add(digest, data, is_code=True, is_claimed=False)
-        except _REFUSALS as error:
-            if self._settings.is_isolated:
-                raise
-            self.is_refused = True
-            self._header = {}
-            log.warning("the code of this program cannot be sent, so pools run their own files: %s", error)
-            return self._header
+        yield from self.code_store.add(digest, data, is_code=True, is_claimed=False)
 
         reference = self.code_store.reference._replace(digest=digest, version=bundle.version if has_sources else "")
         # The header also lists the large values that a job needs, so that the broker keeps them for the job.
@@ -197,20 +183,14 @@ class Program:
     def store_state(self, data: Any) -> Steps[str]:
         """Store a part of the program's state for the workers, and return its hash.
 
-        The data goes into the directory `secrets` if there is one, and to the broker otherwise. If the broker refuses
-        it, return "", or raise the error if the setting `sends_state` is true.
+        The data goes into the directory `secrets` if there is one, and to the broker otherwise.
         """
         digest = digest_of(data)
         if self._settings.secrets:
             with suppress(FileExistsError), open(os.path.join(self._settings.secrets, digest), "xb") as file:
                 file.write(data)
         else:
-            try:
-                yield from self.code_store.add(digest, data, is_code=True)
-            except _REFUSALS:
-                if self._settings.sends_state:
-                    raise
-                return ""  # The broker refuses the bundle too, and `store` warns about that.
+            yield from self.code_store.add(digest, data, is_code=True)
         return digest
 
     def _without_secrets(self, bundle: Bundle) -> Bundle:
