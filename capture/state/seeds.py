@@ -60,9 +60,7 @@ def seeds_of_program() -> dict[str, int]:
 
 def digest_seeds() -> dict[str, str]:
     """Return the digest of the present state of each global generator that this program has seeded, by package."""
-    return {
-        package: sha256(_dump_state(generator)).hexdigest()[:16] for package, generator in _list_seeded_generators()
-    }
+    return {package: sha256(dump_state(generator)).hexdigest()[:16] for package, generator in _list_seeded_generators()}
 
 
 def may_seed_own_generators(when: int = LATER) -> bool:
@@ -73,7 +71,7 @@ def may_seed_own_generators(when: int = LATER) -> bool:
 def digest_of_generators(objects: Iterable[Any]) -> bytes:
     """Return the digest of the states of the user's own generators among some objects, or b"" if there are none."""
     states = [
-        _dump_state(candidate) for candidate in objects if is_generator(candidate) and not global_generator(candidate)
+        dump_state(candidate) for candidate in objects if is_generator(candidate) and not global_generator(candidate)
     ]
     return sha256(b"".join(states)).digest()[:8] if states else b""
 
@@ -126,7 +124,7 @@ def _has_short_seed(state: tuple[int, ...]) -> bool:
     return len({*seed_words}) < len(seed_words) / 2
 
 
-def _dump_state(generator: Any) -> bytes:
+def dump_state(generator: Any) -> bytes:
     """Return the state of a generator of Python, PyTorch or NumPy."""
     if isinstance(generator, random.Random):
         return b"" if isinstance(generator, random.SystemRandom) else pickle.dumps(generator.getstate())

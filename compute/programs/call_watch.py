@@ -54,7 +54,7 @@ class CallWatch:
     _unsent_inputs: UnsentInputs | None = None
     _checks_paths = False  # Whether the call's relative paths are being checked.
     _has_compared = False  # Whether this worker was compared with the program after the call.
-    _draws: DrawWatch | None = None  # Watches the global generators, if the call is recorded or runs on MPI ranks.
+    _draws: DrawWatch | None = None  # Watches the global generators, if the call's draws from them matter.
 
     def __init__(self, running: Running, first: Running, is_of_program: bool, is_pickled: bool) -> None:
         """Start to watch the `running` call, which may still have to be loaded.
@@ -79,18 +79,22 @@ class CallWatch:
         Raises InvalidArgument if loading has tried to empty one of the program's output files.
         """
         running = self._running
+        # A call by name has a state only if it can reach globals, such as a generator.
+        state = running.headers.get(STATE) if self._is_of_program and running.origin.pool_directory else None
+        if comm is None and (self._is_pickled or state is not None) and running.origin.pool_directory:
+            # This may set a seed, which must not count as the call's own.
+            self._generators = copied_generators.watch(running, call.function, self._name_program())
+
         if call.is_batch or RECORDED in running.headers:
             self._recorder = self._recorder or start_recorded_call(self._first)
             if self._recorder is not None:
                 self._draws = _load_draw_watch()()
                 self._recorder.begin(call.functions, call.inputs, call.package, call.files, self._draws)
 
-        # A call by name has a state only if it can reach globals, such as a generator.
-        state = running.headers.get(STATE) if self._is_of_program and running.origin.pool_directory else None
-        if comm is None and (self._is_pickled or state is not None) and running.origin.pool_directory:
-            self._generators = copied_generators.watch(call.function, self._name_program())
-        elif comm is not None and self._is_pickled:
+        is_pickled_mpi_call = comm is not None and self._is_pickled
+        if is_pickled_mpi_call or (self._generators and any(copy.package for copy, _ in self._generators)):
             self._draws = self._draws or _load_draw_watch()()
+        if is_pickled_mpi_call:
             warn_of_communicators(running, comm, call.function, call.inputs)
 
         if programs.output_guard is not None and (refusal := programs.output_guard.find_refusal()):
@@ -118,7 +122,9 @@ class CallWatch:
         if self._unsent_inputs is not None:
             error = _add_fault(error, self._unsent_inputs.end())
         if self._generators:
-            error = _add_fault(error, copied_generators.check(self._running, self._generators, self._name_program()))
+            drawn = self._draws.list_drawn() if self._draws is not None else []
+            repetition = copied_generators.check(self._running, self._generators, self._name_program(), drawn)
+            error = _add_fault(error, repetition)
         if self._checks_paths:
             error = _add_fault(error, differences.relative_paths.end())
         if self._is_of_program:

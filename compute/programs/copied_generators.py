@@ -1,24 +1,30 @@
 """Fails the calls that would repeat another worker's random numbers, because both have a copy of a global generator.
 
 The first worker that draws from its copy for a program *owns* the generator, and leaves a file in the pool's directory.
+The generator of `numpy.random` counts too, if the user's modules may seed it and the call's own code uses it.
+In that case, the generator of `random` gets a new seed in the other workers, as it does in a forked process.
 """
 
 import sys
 import time
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable, Iterator
 from hashlib import sha256
 from pathlib import Path
 from types import FunctionType
-from typing import Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from ...common.errors import InvalidArgument
 from ...protocol.log_lines import NOTE
 from ...sources import modules
 from ..tasks.current_job import Running
 
+if TYPE_CHECKING:
+    from .reseeding import CalledCode
+
 PAUSE_FACTOR: Final = 200  # The globals are searched again after this many times the duration of a search.
 ENTRIES_MAX: Final = 1_000
 ITEMS_MAX: Final = 100  # Larger containers are not searched.
+GLOBAL_GENERATORS: Final = ("random", "random", "_inst"), ("numpy", "numpy.random.mtrand", "_rand")
 PROBLEM: Final = "several workers draw the same numbers from copies of the generator {}"
 REMEDY: Final = "pass a seed to each call, and create the generator there, as in `rng = default_rng([42, index])`"
 
@@ -27,12 +33,14 @@ class Copy(NamedTuple):
     """This worker's copy of a generator. `first_digest` stands for the state in which the worker has found it.
 
     If `fills_cache` is true, each worker may be meant to draw the same numbers once, for data that all calls share.
+    `package` is empty unless this is the global generator of that package.
     """
 
     name: str
     generator: Any
     first_digest: bytes
     fills_cache: bool
+    package: str = ""
 
 
 type Watched = list[tuple[Copy, bytes]]  # Each copy has the digest of its state before a call.
@@ -46,8 +54,9 @@ class CopiedGenerators:
         self._searches: dict[tuple[str, object], tuple[float, list[Copy]]] = {}
         self._copies: dict[int, Copy] = {}  # by the id of the generator
         self._owned: set[tuple[str, int]] = set()  # each program with the id of a generator
+        self._repeating: dict[tuple[str, int], bytes] = {}  # for the same pairs, the digest after a refused call
 
-    def watch(self, function: Any, program: str) -> Watched:
+    def watch(self, running: Running, function: Any, program: str) -> Watched:
         """Return the generators from which the next call may draw, except those that this worker owns."""
         key = program, function.__qualname__ if type(function) is FunctionType else None
         next_s, copies = self._searches.get(key, (0.0, []))
@@ -58,19 +67,34 @@ class CopiedGenerators:
             self._searches[key] = start_s + PAUSE_FACTOR * (time.monotonic() - start_s), copies
         if not copies:
             return []
-        return [(copy, _digest(copy.generator)) for copy in copies if (program, id(copy.generator)) not in self._owned]
+
+        watched = []
+        for copy in copies:
+            if (program, id(copy.generator)) in self._owned:
+                continue
+            digest = _digest(copy.generator)
+            if copy.package != "random" or copy.fills_cache:
+                watched.append((copy, digest))
+            elif not self._claim(running, copy._replace(first_digest=digest), program):
+                copy.generator.seed()
+                self._owned.add((program, id(copy.generator)))
+        return watched
 
     def _search(self, function: Any) -> list[Copy]:
         """Return the generators in the user's globals, except those that the call may seed again."""
-        from ...capture.objects.contents import is_generator  # Many pools never need this module.
+        from ...capture.code.constants import global_generator  # Many pools never need these modules.
+        from ...capture.objects.contents import is_generator
 
         user_modules = {"__main__", *modules.frozen}
         namespaces = (modules.attributes_of(sys.modules.get(module)).copy() for module in sorted(user_modules))
         variables = [item for namespace in namespaces for item in namespace.items() if not item[0].startswith("__")]
         roots = [*variables, ("the function", function)]
         parts = (part for name, value in roots for part in _list_parts(name, value, user_modules))
-        generators = [(name, value) for name, value in (*variables, *parts) if is_generator(value)]
-        if not generators:
+        generators = [
+            (name, value) for name, value in (*variables, *parts) if is_generator(value) and not global_generator(value)
+        ]
+        may_be_seeded = any(b"seed(" in source.text for source in modules.frozen.values())
+        if not generators and not may_be_seeded:
             return []
         from .reseeding import CalledCode
 
@@ -89,13 +113,19 @@ class CopiedGenerators:
         if len(self._copies) >= ENTRIES_MAX:
             self._copies.clear()
         self._copies |= copies
-        return [*copies.values()]
+        return [*copies.values(), *(_list_global_copies(code) if may_be_seeded else ())]
 
-    def check(self, running: Running, watched: Watched, program: str) -> InvalidArgument | None:
-        """Return the error for a call that has drawn from a `watched` generator which another worker owns."""
+    def check(self, running: Running, watched: Watched, program: str, drawn: Collection[str]) -> InvalidArgument | None:
+        """Return the error for a call that has drawn from a `watched` generator which another worker owns.
+
+        `drawn` has the packages from whose global generators the call has drawn without seeding them.
+        """
         error = None
         for copy, old_digest in watched:
-            if _digest(copy.generator) == old_digest or self._claim(running, copy, program):
+            if copy.package:
+                if copy.package not in drawn or self._claim_global(running, copy, old_digest, program):
+                    continue
+            elif _digest(copy.generator) == old_digest or self._claim(running, copy, program):
                 continue
             problem = PROBLEM.format(copy.name)
             if copy.fills_cache:
@@ -106,6 +136,15 @@ class CopiedGenerators:
             else:
                 error = InvalidArgument(problem, REMEDY)
         return error
+
+    def _claim_global(self, running: Running, copy: Copy, old_digest: bytes, program: str) -> bool:
+        """Claim a package's generator by its state before the call, because any earlier call may have seeded it."""
+        key = program, id(copy.generator)
+        is_repeating = self._repeating.pop(key, None) == old_digest
+        if not is_repeating and self._claim(running, copy._replace(first_digest=old_digest), program):
+            return True
+        self._repeating[key] = _digest(copy.generator)
+        return False
 
     def _claim(self, running: Running, copy: Copy, program: str) -> bool:
         """Try to become the owner of a generator, and return whether that has succeeded."""
@@ -121,11 +160,20 @@ class CopiedGenerators:
 copied_generators: Final = CopiedGenerators()
 
 
+def _list_global_copies(code: CalledCode) -> Iterator[Copy]:
+    """Yield the generators of Python and NumPy that the code of a call uses, and never seeds."""
+    for package, module, attribute in GLOBAL_GENERATORS:
+        generator = getattr(sys.modules.get(module), attribute, None)
+        generator_name = f"of the module {module.removesuffix('.mtrand')}"
+        if generator is not None and (method := code.find_method_name(generator)) and not code.may_seed("random"):
+            yield Copy(generator_name, generator, b"", code.fills_cache(method), package)
+
+
 def _digest(generator: Any) -> bytes:
-    from ...capture.state.seeds import digest_of_generators
+    from ...capture.state.seeds import dump_state
 
     seed_sequence = getattr(getattr(generator, "bit_generator", None), "seed_seq", None)
-    return digest_of_generators([generator]) + b"%d" % getattr(seed_sequence, "n_children_spawned", 0)
+    return sha256(dump_state(generator)).digest()[:8] + b"%d" % getattr(seed_sequence, "n_children_spawned", 0)
 
 
 def _list_parts(name: str, value: Any, user_modules: set[str]) -> Iterable[tuple[str, Any]]:

@@ -3,7 +3,7 @@
 import dis
 from collections.abc import Iterator, Sequence
 from functools import lru_cache
-from types import CodeType, FunctionType
+from types import BuiltinMethodType, CodeType, FunctionType, MethodType, ModuleType
 from typing import Any, Final, NamedTuple
 
 from ...capture.objects.generators import STATE_SETTERS
@@ -21,6 +21,7 @@ class _Function(NamedTuple):
     name: str  # the name under which other code uses it
     code: CodeType
     is_cached: bool
+    namespace: dict[str, Any]  # its globals
 
 
 class CalledCode:
@@ -52,6 +53,21 @@ class CalledCode:
         users = [function for function in self._functions if name in uses_of(function.code).names]
         return bool(users) and all(user.is_cached or uses_of(user.code).written - {name} for user in users)
 
+    def find_method_name(self, generator: object) -> str:
+        """Return the name under which a function uses a generator's method, such as "rand" for `np.random.rand`.
+
+        Return "" if no function does.
+        """
+        for function in self._functions:
+            for name, *attributes in sorted(uses_of(function.code).dotted):
+                value = function.namespace.get(name)
+                while attributes and type(value) is ModuleType:
+                    name = attributes.pop(0)
+                    value = vars(value).get(name)
+                if type(value) in (MethodType, BuiltinMethodType) and value.__self__ is generator:  # type: ignore[union-attr]
+                    return name
+        return ""
+
 
 def _unwrap(name: str, value: Any) -> Iterator[_Function]:
     """Yield a value if it is a function, and the function that it wraps."""
@@ -59,7 +75,9 @@ def _unwrap(name: str, value: Any) -> Iterator[_Function]:
     inner = getattr(value, _INNER_ATTRIBUTES[kind], None) if kind in _INNER_ATTRIBUTES else None
     for function in value, inner:
         if type(function) is FunctionType:
-            yield _Function(name, function.__code__, kind in ("_lru_cache_wrapper", "cached_property"))
+            yield _Function(
+                name, function.__code__, kind in ("_lru_cache_wrapper", "cached_property"), function.__globals__
+            )
 
 
 @lru_cache(maxsize=10_000)

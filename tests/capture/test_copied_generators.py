@@ -25,6 +25,7 @@ with penstock.{executor} as executor:
 """
 LOCAL = "Executor.local(max_workers=2)"
 SEEDED = "rng = numpy.random.default_rng(42)"
+ON_IMPORT = "numpy.random.seed(1)\nrandom.seed(1)"
 HELPER = "rng = random.Random(1)\ndef reseed(generator, seed):\n    generator.seed(seed)"
 CACHED = f"{SEEDED}\n@functools.cache\ndef make_weight():\n    return rng.random()"
 
@@ -68,8 +69,9 @@ def test_only_one_worker_may_draw_from_a_seeded_generator(desk, setup, is_module
         ("rngs = {'noise': random.Random(1)}", "rngs['noise'].random()"),
         ("def sample(rng=random.Random(1)):\n    return rng.random()", "sample()"),
         (SEEDED, "rng.spawn(1)[0].random()"),
+        (ON_IMPORT, "numpy.random.rand()"),
     ],
-    ids=["reads a seed", "seeds elsewhere", "item", "default", "spawn"],
+    ids=["reads a seed", "seeds elsewhere", "item", "default", "spawn", "global"],
 )
 def test_other_repetitions_fail_too(desk, setup, expression):
     assert_repetitions_fail(*run(desk, setup, expression, is_module=True))
@@ -95,8 +97,23 @@ def test_a_shared_pool_refuses_the_repetitions_of_each_program(desk):
         (SEEDED, "numpy.random.default_rng([42, index]).random() + (rng is None)", 6),
         (HELPER, "reseed(rng, index) or rng.random()", 6),
         (CACHED, "make_weight()", 1),
+        (ON_IMPORT, "random.random()", 6),
+        (ON_IMPORT, "numpy.random.seed(index) or numpy.random.rand()", 6),
+        (f"{ON_IMPORT}\nfrom numpy.random import seed as start", "start(index) or numpy.random.rand()", 6),
+        (ON_IMPORT, "numpy.random.default_rng(index).random()", 6),
     ],
-    ids=["no seed", "no seed in Python", "seeded by the call", "unused", "seeded by a helper", "fills a cache"],
+    ids=[
+        "no seed",
+        "no seed in Python",
+        "seeded by the call",
+        "unused",
+        "seeded by a helper",
+        "fills a cache",
+        "global of Python",
+        "global seeded by the call",
+        "global seeded unseen",
+        "global unused",
+    ],
 )
 @pytest.mark.parametrize("is_module", [False, True])
 def test_calls_that_repeat_nothing_by_mistake_succeed(desk, setup, expression, count, is_module):
