@@ -1,4 +1,4 @@
-"""Lists the calls that the script has made only for their effects, as far as its source and its stack show.
+"""Lists the script's assignments so far, and its calls that were only for their effects, from its source and stack.
 
 Such a call is a statement of its own, or the context manager of a `with` statement that is still active. A *scope* is
 the top level of the script or of a notebook's cell, or one of their functions. A *fixed local* is a parameter or a
@@ -10,7 +10,7 @@ import inspect
 import sys
 import threading
 from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from functools import lru_cache, reduce
 from types import FrameType, MemberDescriptorType
@@ -36,9 +36,9 @@ class ExecutedCall(NamedTuple):
 
 
 class _Step(NamedTuple):
-    """A node that may make a call, with the `if` statements around it."""
+    """A node that may make a call or an assignment, with the `if` statements around it."""
 
-    node: ast.Call | ast.Expr | ast.With
+    node: ast.Call | ast.Expr | ast.With | ast.Attribute | ast.Subscript  # The last two are targets of assignments.
     branches: tuple[tuple[ast.expr, bool], ...]  # each condition, and the value that leads to the node
 
 
@@ -72,30 +72,46 @@ class _NameJoiner(ast.NodeTransformer):
 
 def list_executed_calls() -> Iterator[ExecutedCall]:
     """Yield the calls in the scopes that have begun to run, and in the script's functions that these have called."""
+    for node, progress in _list_executed_steps(_list_effects):
+        for call in _list_effects(node, progress.line):
+            yield ExecutedCall(
+                call,
+                is_context=isinstance(node, ast.With),
+                is_at_top_level=isinstance(progress.scope, ast.Module),
+                has_returned=progress.has_returned,
+            )
+
+
+def list_executed_targets() -> Iterator[Key]:
+    """Yield the dotted names of the attributes that these scopes have assigned. An item stands for its container."""
+    for node, _ in _list_executed_steps(_is_finished_target):
+        while isinstance(node, ast.Subscript):
+            node = node.value
+        if names := split_dotted_name(node):
+            yield names
+
+
+def _list_executed_steps(is_wanted: Callable[[ast.AST, int], object]) -> Iterator[tuple[ast.AST, _Progress]]:
+    """Yield the steps that may have run, and that `is_wanted` accepts, given the line that their scope has reached."""
     script = _parse_script(tuple(script_texts()))
     unsearched_functions = dict(script.callees)  # Each is searched once, however often it was called.
     pending = _find_positions(script)
 
     while pending:
-        scope, line, has_returned, fixed_locals = pending.pop(0)
-        for node, branches in _list_steps(scope):
-            callee = _get_callee(node, line)
-            calls_for_effect = _list_effects(node, line)
+        progress = pending.pop(0)
+        for node, branches in _list_steps(progress.scope):
+            callee = _get_callee(node, progress.line)
             is_new_callee = callee in unsearched_functions
-            if not is_new_callee and not calls_for_effect:
+            is_result = is_wanted(node, progress.line)
+            if not is_new_callee and not is_result:
                 continue
-            if _is_skipped(branches, script, fixed_locals):  # The step is in a branch that has not run.
+            if _is_skipped(branches, script, progress.fixed_locals):  # The step is in a branch that has not run.
                 continue
 
             if is_new_callee:  # Its call has finished, so search its whole body.
                 pending.append(_Progress(unsearched_functions.pop(callee), _END, has_returned=True, fixed_locals={}))
-            for call in calls_for_effect:
-                yield ExecutedCall(
-                    call,
-                    is_context=isinstance(node, ast.With),
-                    is_at_top_level=isinstance(scope, ast.Module),
-                    has_returned=has_returned,
-                )
+            if is_result:
+                yield node, progress
 
 
 def _find_positions(script: _Script) -> list[_Progress]:
@@ -180,8 +196,9 @@ def _find_steps(node: ast.AST, branches: tuple[tuple[ast.expr, bool], ...]) -> I
     """Yield the steps in a node, without those in the functions and classes that it defines."""
     if isinstance(node, (*_FUNCTIONS, ast.ClassDef, ast.Lambda)):
         return
-    if isinstance(node, ast.Call | ast.Expr | ast.With):
-        yield _Step(node, branches)
+    match node:
+        case ast.Call() | ast.Expr() | ast.With() | ast.Attribute(ctx=ast.Store()) | ast.Subscript(ctx=ast.Store()):
+            yield _Step(node, branches)
 
     for child in ast.iter_child_nodes(node):
         if isinstance(node, ast.If) and child is not node.test:
@@ -262,6 +279,10 @@ def _list_effects(node: ast.AST, line: int) -> list[ast.Call]:
         contexts = [item.context_expr for item in node.items if item.optional_vars is None]
         return [context for context in contexts if isinstance(context, ast.Call)]
     return []
+
+
+def _is_finished_target(node: ast.AST, line: int) -> bool:
+    return isinstance(node, ast.Attribute | ast.Subscript) and _ends_before(node, line)
 
 
 def _ends_before(node: ast.stmt | ast.expr, line: int) -> bool:

@@ -17,6 +17,7 @@ from types import BuiltinFunctionType, FunctionType, ModuleType
 from typing import Any, Final
 
 from ...sources.modules import attributes_of, find_user_modules
+from .executed_calls import list_executed_targets
 from .facts import Call, read_facts
 from .keys import CACHE, CALLED, MISSING, Key, has_identity, value_at
 from .script import list_cells, split_dotted_name, top_level
@@ -54,6 +55,12 @@ def home_of(value: object, depth: int = 0) -> Key | None:
 def list_assigned_keys() -> list[Key]:
     """Return the attributes of imported things that the script assigns to, or whose items it assigns to."""
     keys = (key_of(names) for facts in read_facts() for names in facts.assigned)
+    return [*dict.fromkeys(key for key in keys if key is not None and len(key) > 1)]
+
+
+def list_executed_keys() -> list[Key]:
+    """Return the assigned keys, without those whose statements have not run yet or are in a skipped branch."""
+    keys = map(key_of, list_executed_targets())
     return [*dict.fromkeys(key for key in keys if key is not None and len(key) > 1)]
 
 

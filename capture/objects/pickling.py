@@ -33,7 +33,6 @@ from typing import Any, Final, NamedTuple
 
 from ...common.library_values import get_loaded_class
 from ...common.system.file_system import identify_disk
-from ...common.warnings import warn_once
 from ...protocol.large_values import LARGE_BYTES
 from ...protocol.markers import MISPLACED, BaseHandle, is_task
 from ...sources.modules import attributes_of, codes_in
@@ -300,13 +299,8 @@ def _reduce_task_function(function: Any, findings: Findings) -> tuple[Any, ...] 
 
     # Without the module's state, importing is only the second attempt, after a copy of the globals has failed.
     gets_state = findings.sends_state and is_importable(module)
-    if not gets_state:
-        if not findings.imports_tasks:
-            return None
-        warn_once(
-            f"the task {module}.{name} cannot be pickled with its globals, so workers import it, and it does not see "
-            f"changes that this program has made to {module}: pass such values as arguments, or use an initializer"
-        )
+    if not gets_state and not findings.imports_tasks:
+        return None
 
     findings.modules.add(module)
     return pkgutil.resolve_name, (f"{module}:{name}.function",)

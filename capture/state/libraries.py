@@ -13,7 +13,6 @@ from collections.abc import Iterator
 from types import FunctionType, ModuleType
 from typing import Any, NamedTuple
 
-from ...common.warnings import warn_once
 from ..code.facts import SETTER
 from ..code.keys import CALLED, MISSING, Key, value_at
 from ..code.statements import arguments_of, list_assigned_keys, setter_calls
@@ -73,16 +72,16 @@ def list_changes() -> Iterator[Change]:
             yield from find_library_setters(function)
 
     for key in list_assigned_keys():
-        # Turn the key into the name that the user would write, such as `config().level`.
-        name = ".".join(key).replace(".()", "()").replace(".[", "[").removeprefix("__main__.")
-        # A key starts in the script only if it leads through one of the script's cached functions.
-        if key[0] == "__main__":
-            warn_once(f"workers fill their own caches, so they do not see the change to {name}: use a global instead")
-        elif _is_repeated(key) and (CALLED not in key or value_at(key) is not MISSING):
-            yield Change(VALUE, name, key, value_at(key))
+        if _is_repeated(key) and (CALLED not in key or value_at(key) is not MISSING):
+            yield Change(VALUE, format_target(key), key, value_at(key))
 
     for name, value in current_settings():
         yield Change(SETTING, name, (SETTINGS[name].module,), value)
+
+
+def format_target(key: Key) -> str:
+    """Return the name that the user would write for a key, such as `config().level`."""
+    return ".".join(key).replace(".()", "()").replace(".[", "[").removeprefix("__main__.")
 
 
 def find_library_setters(function: FunctionType) -> Iterator[Change]:

@@ -32,6 +32,7 @@ from ..objects.contents import ABSENT, Contents, holds_data, homes_in, is_own_mo
 from ..objects.unpickling import Fetch, Namespace
 from . import loggers
 from .imports import when_imported
+from .lost_values import LostValue
 from .merging import Filler, Gap, update_in_place
 from .seeds import digest_of_generators
 from .settings import SETTINGS, current_settings
@@ -197,6 +198,8 @@ class Receiver:
         self._take_changes([change for change in changes if change.kind == "setting"])
         self._select_pending_values(description, new_values, rank_values)
         self._take_pending_values(values)
+        for value in new_values.values():
+            self._mark_if_lost(value, description.get("replaced", ()))
         self._values |= values
 
         # Load the subclasses, repeat the remaining changes to libraries, and restore the random generators.
@@ -208,6 +211,20 @@ class Receiver:
         if description.get("reuses") or is_on_ranks():
             generators = description.get("generators", ())
             self._warn_of_generators((key, digest) for key, digest in generators if key in values)
+
+    def _mark_if_lost(self, value: _Value, replaced_keys: Collection[Key]) -> None:
+        """Make each use of a value fail if the script has certainly replaced it, and this process could not take it.
+
+        `replaced_keys` are the keys with parts that cannot travel, and whose assignments the script has run.
+        """
+        key = value.key
+        name = ".".join(key)
+        is_set_by_worker = value.is_cache or key in self._initialized
+        owner = value_at(key[:-1])
+        if name not in self.failures or not value.is_replaced or is_set_by_worker or owner is MISSING:
+            return
+        if key in replaced_keys or Contents(key, value_at(key), self._homes).result != value.digest:
+            _assign(owner, key[-1], LostValue(name, self.failures[name]))
 
     def _load_subclasses(self, location: Any) -> None:
         self._subclasses = self._load(location)

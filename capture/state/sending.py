@@ -31,6 +31,7 @@ from ..code.keys import CALLED, MISSING, Key, value_at
 from ..code.statements import (
     list_assigned_keys,
     list_called_keys,
+    list_executed_keys,
     list_imported_modules,
     seeds_at_top_level,
     setter_calls,
@@ -382,7 +383,7 @@ class StateSender:
         """Return the short digests and the demands of the changes that a shared pool compares, each after its key.
 
         These are assignments to libraries, and the settings that affect numbers or that the script may have set. Warn
-        of the changes to objects, which the pool can neither compare nor repeat.
+        of the setters of objects, which the pool can neither compare nor repeat.
         """
         digests: list[list[Any]] = []
         demands: list[tuple[Key | str, Demand]] = []
@@ -438,6 +439,10 @@ class StateSender:
             "argv": [*map(str, sys.argv)],
             "reuses": self.reuses,
         }
+        # A digest does not show that the script has replaced a connection with another one.
+        if opaque_keys := [key for key in assigned if key in reach.values and reach.values[key].process_objects]:
+            description["replaced"] = sorted({*list_executed_keys()}.intersection(opaque_keys))
+
         # A private pool imports the program's own files in the program's environment.
         if self._inherited is None and (unsent := self._describe_unsent(reach, assigned)):
             description["unsent"] = unsent
@@ -582,8 +587,8 @@ def _size(container: Any) -> int:
 
 
 def _is_about_object(change: Change) -> bool:
-    """Return whether a change concerns a cached result, or calls a method of an object in one of the user's modules."""
-    return CALLED in change.key or (change.kind == CALL and is_own_module(change.key[0]))
+    """Return whether a change calls a method of a cached result, or of an object in one of the user's modules."""
+    return change.kind == CALL and (CALLED in change.key or is_own_module(change.key[0]))
 
 
 def _format_label(change: Change, contents: Contents) -> str:

@@ -4,6 +4,8 @@
 SETTER, unless `_is_probably_action` excepts it. Only a setter leads to a refusal. Any other call that may configure a
 library gets a warning, because it looks like a harmless call. A *key* is the name of a module, followed by the
 attributes that lead to a function.
+
+An assignment to the result of a cached function, such as `settings().rate = 5`, is refused in the same way.
 """
 
 import ast
@@ -15,16 +17,16 @@ from types import BuiltinFunctionType, FunctionType, ModuleType
 from typing import Any, Final, NamedTuple
 
 from ...common.errors import InvalidArgument
-from ...common.warnings import warn
+from ...common.warnings import warn, warn_once
 from ...sources.modules import collect_reachable
 from ..code.constants import ATOMS
 from ..code.executed_calls import ExecutedCall, list_executed_calls
 from ..code.facts import SETTER
 from ..code.keys import CALLED, Key, value_at
 from ..code.script import split_dotted_name, top_level
-from ..code.statements import arguments_of, key_of, setter_calls
+from ..code.statements import arguments_of, key_of, list_assigned_keys, list_executed_keys, setter_calls
 from ..objects.contents import Contents, is_own_module
-from .libraries import MAY_COMPUTE, find_library_setters, is_covered
+from .libraries import MAY_COMPUTE, find_library_setters, format_target, is_covered
 from .pool_values import parse_module
 from .reach import Reach
 from .settings import NOT_REPEATED, SETTINGS
@@ -82,11 +84,15 @@ def check_configuration(
     modules have to make the setter calls.
     """
     statements = [*_find_statements(sends_state)]
-    if not statements:
+    cached_keys = _find_cached_keys(sends_state)
+    if not statements and not cached_keys:
         return
 
     code = [item for root in roots for item in _list_code(root)]
     reach = Reach(code, homes=(), is_rough=True)
+    for key in cached_keys:
+        _check_cached_key(key, reach, may_refuse)
+
     libraries = _list_libraries(reach)
     # The workers make a call themselves if their code has its name, or if that function is the initializer.
     used_names = reach.names | {item.__name__ for item in code if type(item) is FunctionType}
@@ -113,6 +119,32 @@ def check_configuration(
                 f"the workers do not repeat {statement.description}: if the calls need it, make it in a function that "
                 "you pass as initializer="
             )
+
+
+def _find_cached_keys(sends_state: bool) -> list[Key]:
+    """Return what the script has assigned in the results of cached functions, unless the workers repeat that."""
+    keys = [key for key in list_assigned_keys() if CALLED in key and (key[0] == "__main__" or not sends_state)]
+    if not keys:
+        return []
+    return [key for key in list_executed_keys() if key in keys]
+
+
+def _check_cached_key(key: Key, reach: Reach, may_refuse: bool) -> None:
+    """Raise InvalidArgument if the calls name an attribute of a cached object that the script has assigned.
+
+    They may also read that attribute without its name, so any other use of the object gets a warning.
+    """
+    function_name = key[key.index(CALLED) - 1]
+    attribute = [step for step in key if step.isidentifier()][-1]
+    if function_name not in reach.names or attribute in reach.written:
+        return
+
+    problem = f"workers fill their own caches, so they do not see the change to {format_target(key)}"
+    remedy = "pass the value as an argument, or assign it in a function that you pass as initializer="
+    is_reached = key[:2] in reach.values or (key[0] == "__main__" and key[1] in reach.script_globals)
+    if may_refuse and is_reached and attribute in reach.names:
+        raise InvalidArgument(problem, remedy)
+    warn_once(f"{problem}: {remedy}")
 
 
 def _find_names_run_on_import(modules: list[str]) -> set[str]:

@@ -490,7 +490,7 @@ def test_new_workers_get_the_changes_but_do_not_repeat_an_unseeded_generator(sam
 
 
 @pytest.mark.long
-def test_a_change_that_cannot_be_pickled_holds_or_is_named_in_a_warning(same):
+def test_a_change_that_cannot_be_pickled_holds_where_it_is_only_compared_with_none(same):
     files = {"store.py": "DB = None\ndef work(x): return DB is not None"}
     script = """
         import sqlite3
@@ -499,8 +499,39 @@ def test_a_change_that_cannot_be_pickled_holds_or_is_named_in_a_warning(same):
         store.DB = sqlite3.connect(":memory:")
     """
     assert same.run("spawn", script, files).stdout == "[True, True, True]\n"
-    ours = same.run("local", script, files)
-    assert ours.stdout == "[True, True, True]\n" or "store.DB" in ours.stderr
+    assert same.run("local", script, files).stdout == "[True, True, True]\n"
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("replaces", [True, False])
+def test_only_the_calls_that_use_a_replaced_connection_fail_until_the_initializer_sets_it(same, replaces):
+    store = """
+        import sqlite3
+
+        def connect(value):
+            connection = sqlite3.connect(":memory:")
+            connection.execute(f"create table t as select {value}")
+            return connection
+
+        DB = connect(1)
+        def read(is_needed): return DB.execute("select * from t").fetchone()[0] if is_needed else 0
+    """
+    script = f"""
+        import store
+
+        def replace():
+            store.DB = store.connect(2)
+
+        if {replaces}:
+            replace()
+        for initializer in None, replace:
+            with Pool(initializer=initializer) as pool:
+                for is_needed in False, True:
+                    future = pool.submit(store.read, is_needed)
+                    print(str(future.exception() or future.result()).partition(",")[0])
+    """
+    printed = same.run("local", script, {"store.py": store}).stdout.splitlines()
+    assert printed == ["0", "the call uses store.DB" if replaces else "1", "0", "2"]
 
 
 @pytest.mark.long

@@ -255,3 +255,45 @@ def test_ordinary_values_beside_varying_ones_refuse_no_call(desk, allowed, optio
         expected += ["True", "(5, 5, 10, 1)", "(5, 5, 10, 2)"]
     assert done.stdout.splitlines() == expected
     assert allowed or done.stderr == ""
+
+
+@pytest.mark.long
+def test_changes_to_a_cached_object_and_to_the_globals_of_an_imported_task_are_refused(desk):
+    config = """
+        import functools, threading, types, penstock
+
+        K = 1
+        LOCK = threading.Lock()
+
+        @functools.cache
+        def settings(): return types.SimpleNamespace(rate=1)
+        def rate(): return settings().rate
+
+        @penstock.task(queue="unused")
+        def locked():
+            with LOCK:
+                return K
+    """
+    start_pool(desk, config=config)
+    script = """
+        import penstock, config
+
+        def show(function, **options):
+            with penstock.Executor(queue=QUEUE, **options) as executor:
+                try:
+                    print(executor.submit(function).result())
+                except penstock.PenstockError as error:
+                    print(error)
+
+        show(config.locked.function, pickled=True)
+        config.K = 2
+        show(config.locked.function, pickled=True)
+        config.settings().rate = 3
+        show(config.rate)
+        show(config.rate, state=True)
+    """
+    done = run(desk, script)
+    unchanged, changed, cached, sent = done.stdout.splitlines()
+    assert (unchanged, sent, done.stderr) == ("1", "3", "")
+    assert "other values than this program for config.K" in changed
+    assert "do not see the change to config.settings().rate" in cached

@@ -90,6 +90,27 @@ def test_the_setters_that_workers_would_miss_are_refused(tmp_path):
     assert named == [[setter] for setter, group in programs.items() for _ in group]
 
 
+@pytest.mark.long
+def test_a_change_to_the_result_of_the_scripts_cached_function_is_refused_if_the_call_reads_it(tmp_path):
+    cached = """
+        import functools, types
+        @functools.cache
+        def settings(): return types.SimpleNamespace(rate=1, steps=1)
+        def work(): return settings().rate
+    """
+    endings = {
+        "settings().rate = 5\ncheck(work)": True,
+        "def main():\n settings().rate += 1\n check(work)\nmain()": True,
+        "settings().steps = 5\ncheck(work)": False,
+        "settings().rate = 5\ncheck(abs)": False,
+        "check(work)\nsettings().rate = 5": False,
+        "FAST = False\nif FAST:\n settings().rate = 5\ncheck(work)": False,
+        "def both():\n settings().rate = 5\n return work()\nboth()\ncheck(both)": False,
+    }
+    verdicts = check_all(tmp_path, [[cached, ending] for ending in endings])
+    assert ["the change to settings().rate" in verdict for verdict in verdicts] == [*endings.values()]
+
+
 def test_a_branch_is_judged_by_the_locals_that_were_bound_once(tmp_path):
     prelude = """
         import argparse, collections, dataclasses, sys

@@ -653,7 +653,7 @@ def test_the_warnings_of_ranks_appear_once_in_each_run_despite_much_output(desk,
 def test_a_value_from_a_function_that_reads_the_rank_from_a_variable_gets_a_warning(desk):
     desk.write("parts.py", "import os\ndef part(): return int(os.environ.get('PMI_RANK', 0))")
     script = "import penstock, parts\nwith penstock.Executor.local(ranks=2) as it: it.submit(abs, parts.part())"
-    assert "if `parts.part()`" in desk.python(script).stderr
+    assert "if `it.submit(abs, parts.part())` depends on the rank" in desk.python(script).stderr
 
 
 @pytest.mark.long
