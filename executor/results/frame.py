@@ -28,7 +28,8 @@ def results(
     has a row for each due time.
 
     The parameters come first. A result is in the column `result`, or in a column such as `result.loss` for each item of
-    a dictionary, tuple or dataclass. The last columns are `status`, `error` and `job`.
+    a dictionary, tuple or dataclass. The last columns are `status`, `error` and `job`. Results are whole, but an
+    argument that is an array or a long list is only described, as in `float64[400000]`.
 
     **This function unpickles the results of a study, so open only studies that you trust.**
 
