@@ -37,8 +37,11 @@ _IGNORED_PACKAGES: Final = frozenset({
     "_pytest", "pytest", "seaborn", "shutil", "subprocess", "time", "traceback",
 })  # fmt: skip
 _OUTPUT: Final = re.compile(r"(im)?(save|write|dump|show|p?print|s?echo)")
-# Workers are meant to have their own seeds and numbers of threads. They get the other two as parts of SETTINGS.
-_NEEDLESS: Final = re.compile(r".*(seed|[tT]hreads).*|seterr|set_float32_matmul_precision")
+# Workers are meant to have their own seeds, numbers of threads and locks, and the level of a log changes no result.
+# They get the last two as parts of SETTINGS.
+_NEEDLESS: Final = re.compile(
+    r".*(seed|[tT]hreads|log_?level|[lL]ogLevel|verbosity).*|set_lock|seterr|set_float32_matmul_precision"
+)
 _IMPORTED: Final = (ModuleType, type, FunctionType, BuiltinFunctionType)
 _warned_packages: Final[set[str]] = set()
 

@@ -305,7 +305,8 @@ def check_index(argv: Sequence[str]) -> None:
         if _is_language(interpreter) and (formats := find_formats([argv[index]], ["index"])):
             raise InvalidArgument(
                 f"{formats[0]} could belong to the script of {interpreter}, or stand for the job's number",
-                f"pass the number as an argument after the script, or add --literal {shlex.quote(formats[0])}",
+                f"if it belongs to the script, add --literal {shlex.quote(formats[0])}. Otherwise move it out of the "
+                "script, into an argument after it",
             )
 
 

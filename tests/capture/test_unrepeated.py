@@ -214,18 +214,19 @@ def test_setters_that_have_not_run_or_that_do_not_matter_are_accepted(tmp_path):
 def test_ordinary_preparations_are_accepted(tmp_path):
     imports = """
         import argparse, atexit, decimal, gc, locale, logging, multiprocessing, os, random, socket, sys, warnings
-        import matplotlib, matplotlib.pyplot as plt, numba, numpy as np, pandas as pd, sklearn
+        import matplotlib, matplotlib.pyplot as plt, numba, numpy as np, pandas as pd, sklearn, tqdm
         class Model:
             def set_rate(self, rate): self.rate = rate
         model, table, select, buffer = Model(), {}, [], np.zeros(2)
         def work():
             return (argparse, atexit, decimal, gc, locale, logging, multiprocessing, os, random, socket, sys, warnings,
-                    matplotlib, plt, numba, np, pd, sklearn, model, table, select)
+                    matplotlib, plt, numba, np, pd, sklearn, tqdm, model, table, select)
     """
     statements = [
         "matplotlib.use('agg'); plt.style.use('ggplot'); plt.rcParams.update({'font.size': 8}); plt.set_cmap('gray')",
         "figure, axes = plt.subplots(); axes.set_title('a'); plt.gca().set_aspect(1); plt.setp(axes, xlabel='x')",
-        "plt.connect('key_press_event', print)",
+        "plt.connect('key_press_event', print); plt.set_loglevel('warning')",
+        "tqdm.tqdm.set_lock(multiprocessing.RLock())",
         "pd.set_option('display.width', 50)",
         "np.random.seed(1); random.seed(1); np.set_printoptions(precision=2); np.seterr(all='warn')",
         "np.add(buffer, 1, out=buffer)",
