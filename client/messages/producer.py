@@ -31,6 +31,7 @@ from ..connection.closing import Closing
 from ..connection.queue_ref import make_stale_key_error, warn_of_stale_key
 from ..connection.steps import Deadline, Steps, Wait
 from ..connection.sync_methods import SyncMethods
+from ..jobs.context import is_in_repeated_job
 from ..large.stubs import with_stubs
 from ..session.request import Request
 from ..types.checks import as_bytes, read_bodies
@@ -101,7 +102,8 @@ def _make_key_error(once: str, queue: str) -> InvalidArgument:
     """Return the refusal of a message whose idempotency key was used for another message."""
     error = InvalidArgument(
         f"the message for {queue!r} was not stored: once={once!r} was used with other content, options or queue",
-        'give each message its own key, as in once=f"invoice-{number}"',
+        'give each message its own key, as in once=f"invoice-{number}". If this is the same message again, leave '
+        "out what changes, such as the time",
     )
     error._blames_input = False
     return error
@@ -409,12 +411,14 @@ class BaseProducer[R: BaseReceipt](metaclass=HidingGuesses):
         batch = Batch(Shape({**shape.args, **dedup_args}, shape.clock))
         batch.bodies = [body]
         batch.times = [properties.time_ms]
-        # The output for a message that is delivered again may differ from the first, which rightly stands.
+        # The output of a message or job that is delivered again may differ from the first, which rightly stands.
         batch.must_match = once is not None and not self._may_repeat_output()
         batch.headers = None if header is None else [header]
         return self._send_batch(batch)
 
     def _may_repeat_output(self) -> bool:
+        if is_in_repeated_job():
+            return True
         return self._tracker.is_active and any(tracker.has_redelivery for tracker in self._tracker.process.trackers)
 
     def _find_batch(self, shape: Shape | None, size: int) -> Batch:
@@ -731,9 +735,9 @@ class Producer(SyncMethods, BaseProducer[Receipt], Closing):
             **options: The `SendOptions`, such as `priority`, `delay` or `ttl`, and the idempotency key `once`. If the
                 same user has sent a message with that key within 24 hours, nothing is sent, and the receipt has the
                 first offset. If that message had other content or options, or its queue was deleted, the receipt and
-                `flush` raise `InvalidArgument`, but an ack still stands. That check is left out while the process
-                handles a message that has been delivered before. With tracing, it needs a broker of 0.11.0, and a first
-                message that was traced too.
+                `flush` raise `InvalidArgument`, but an ack still stands. That check is left out in a job that has run
+                before, and while the process handles a message that has been delivered before. With tracing, it needs a
+                broker of 0.11.0, and a first message that was traced too.
 
         Returns:
             A receipt, which gives the message's offset or raises the broker's refusal. If you do not check the receipt,

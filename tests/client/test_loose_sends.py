@@ -2,7 +2,7 @@
 
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 
 import pytest
 from kit.waiting import wait_until
@@ -185,6 +185,49 @@ def test_other_content_under_a_used_key_is_refused(client, queue):
     producer.send(b"third", once=queue)
     with pytest.raises(penstock.InvalidArgument, match="other content"):
         producer.close()
+    assert read(client, queue) == [b"first"]
+
+
+@pytest.mark.parametrize("is_in_thread", [False, True])
+@pytest.mark.parametrize("max_failures", [1, 2])
+def test_a_job_that_runs_again_may_repeat_a_key_with_other_content(broker, thread, max_failures, is_in_thread):
+    client = broker.connect()
+    client.create_queue("mail")
+    client.create_queue("q", max_failures=max_failures, retry_delay=0)
+    runs = []
+
+    @penstock.task(queue="q")
+    def ship():
+        runs.append(b"%d" % len(runs))
+        send = client.producer("mail").send
+        receipt = thread(send, runs[-1], once="shipped") if is_in_thread else send(runs[-1], once="shipped")
+        receipt.wait()
+        if len(runs) == 1:
+            raise ConnectionError
+
+    job = ship.submit(client)
+    broker.run_tasks("q", ship)
+    if max_failures == 1:
+        job = job.retry()
+    broker.run_tasks("q", ship)
+    assert job.result(0) is None
+    assert (runs, read(client, "mail")) == ([b"0", b"1"], [b"0"])
+
+    refused = ship.submit(client)  # A job that has never run must not lose its message.
+    broker.run_tasks("q", ship)
+    assert "other content" in refused.describe().reason
+
+
+@pytest.mark.parametrize(
+    ("id", "attempt", "is_refused"), [("q/0", "1", True), ("q/0", "2", False), ("q/1", "1", False)]
+)
+def test_a_command_that_runs_again_may_repeat_a_key(client, queue, monkeypatch, id, attempt, is_refused):
+    for name, value in {"ID": id, "KEY": "q/0@abc", "ATTEMPT": attempt}.items():
+        monkeypatch.setenv(f"PENSTOCK_JOB_{name}", value)
+    producer = client.producer(queue)
+    producer.send(b"first", once=queue).wait()
+    with pytest.raises(penstock.InvalidArgument) if is_refused else nullcontext():
+        producer.send(b"second", once=queue).wait()
     assert read(client, queue) == [b"first"]
 
 
