@@ -1,8 +1,16 @@
 """Stands in for a value that the script has assigned, and that cannot reach a worker."""
 
-from typing import Any, NoReturn
+from typing import Any, Final, NoReturn
 
 from ...common.errors import InvalidArgument
+
+# The latest refusal since a call has last been checked. The call fails even if it has caught that exception.
+_refusals: Final[list[InvalidArgument]] = []
+
+
+def pop_refusal() -> InvalidArgument | None:
+    """Return and forget the error for a use of a `LostValue`, if there has been one."""
+    return _refusals.pop() if _refusals else None
 
 
 class LostValue:
@@ -22,7 +30,8 @@ class LostValue:
         super().__setattr__(name, value)
 
     def __refuse(self, *args: Any, **kwargs: Any) -> NoReturn:
-        raise InvalidArgument(self.__problem, "set it in a function that you pass as initializer=")
+        _refusals[:] = [InvalidArgument(self.__problem, "set it in a function that you pass as initializer=")]
+        raise _refusals[0]
 
     __bool__ = __call__ = __contains__ = __enter__ = __exit__ = __iter__ = __len__ = __next__ = __str__ = __refuse
     __getitem__ = __setitem__ = __refuse

@@ -13,6 +13,7 @@ one `_RankAnalysis`, keys lack the module. `split_dotted_name` turns the express
 import ast
 import re
 import sys
+from collections import Counter
 from collections.abc import Iterable
 from contextlib import suppress
 from logging import Logger
@@ -42,6 +43,8 @@ class _RankAnalysis:
         self.functions = set[str]()
         self.suspects: set[str] = set()  # This stays empty unless the top-level code uses a communicator.
         self.variables: set[str] = set()  # The environment variables that the module derives from the rank.
+        # The targets in the script that have only one possible value, even if only some ranks assign it.
+        self.script_constants: set[ast.Name] = set()
         self.example = ""  # The first expressions at the top level that may use a communicator.
 
     def find_suspects(self, tree: ast.Module) -> None:
@@ -63,7 +66,7 @@ class _RankAnalysis:
 
         # The suspects are the names in the code that is called, all other names, and the functions with such defaults.
         # A global that is assigned a literal cannot depend on the rank through that assignment.
-        literal_targets = _find_literal_targets(tree)
+        literal_targets = _find_literal_targets(tree.body)
         self.suspects |= self._find_names_in_callees(nodes)
         self.suspects |= {name for node in nodes if node not in literal_targets for name in split_dotted_name(node)}
         self.suspects |= {function.name for function in functions_with_mpi_defaults}
@@ -167,7 +170,8 @@ class _RankAnalysis:
         """Follow an assignment, in which each target depends only on its own part of the value."""
         for full_target in targets:
             for target, assigned in pairs_in(full_target, value):
-                self._store(target, owner, is_derived or self._depends_on_rank(assigned))
+                is_guarded = is_derived and target not in self.script_constants
+                self._store(target, owner, is_guarded or self._depends_on_rank(assigned))
 
     def _store(self, target: ast.expr, owner: Key, is_derived: bool) -> None:
         """Record that the names in an assignment's target depend on the rank, if `is_derived` is true."""
@@ -227,11 +231,18 @@ def may_know_rank() -> bool:
     return _has_mpi() or find_call_time(_QUOTED_RANK_VARIABLE) != NEVER
 
 
-def _find_literal_targets(tree: ast.Module) -> set[ast.Name]:
-    """Return the targets of the top-level assignments whose values have no names, such as `SIZE` in `SIZE = 2 * 8`."""
+def _find_constants(tree: ast.Module) -> set[ast.Name]:
+    """Return the targets of the literals whose names are assigned nowhere else."""
+    nodes = [*ast.walk(tree)]
+    counts = Counter(node.id for node in nodes if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store))
+    return {target for target in _find_literal_targets(nodes) if counts[target.id] == 1}
+
+
+def _find_literal_targets(statements: Iterable[ast.AST]) -> set[ast.Name]:
+    """Return the targets of the assignments whose values have no names, such as `SIZE` in `SIZE = 2 * 8`."""
     pairs = (
         pair
-        for statement in tree.body
+        for statement in statements
         if isinstance(statement, ast.Assign)
         for target in statement.targets
         for pair in pairs_in(target, statement.value)
@@ -255,9 +266,12 @@ def analyze_module(module: str) -> _RankAnalysis:
     if cache_key not in _analyses:
         analysis = _analyses[cache_key] = _RankAnalysis(module)  # Modules may import each other.
         # Each text is read twice. The second pass finds the functions that use a later definition.
-        for text in 2 * _read_texts(module):
+        texts = _read_texts(module)
+        for text in 2 * texts:
             with suppress(SyntaxError, ValueError):
                 tree = ast.parse(text)
+                if module == "__main__" and len(texts) == 1:
+                    analysis.script_constants = _find_constants(tree)
                 analysis.read(tree.body)
                 analysis.find_suspects(tree)
     return _analyses[cache_key]

@@ -474,6 +474,8 @@ class StateSender:
             is_seeded = key[0].partition(".")[0] in seeded_packages and any(map(is_generator, process_objects))
             is_cache = _find_last_name(key) in reach.written  # The calls write to the value too.
             is_replaced = key in assigned and is_own_module(key[0])
+            if is_cache and is_replaced and process_objects:  # The calls would open another connection than the script.
+                is_cache = key not in list_executed_keys()
             version = b""  # A new version makes the worker take the value again, even if its digest is the same.
             if _has_part_in(key, assigned) and not is_cache:
                 version = self._update_version(key, contents)

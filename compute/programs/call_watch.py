@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import cache
 from typing import TYPE_CHECKING, Any, Protocol
 
+from ...capture.state.lost_values import pop_refusal
 from ...protocol.bundles import reference_in
 from ...protocol.headers import RECORDED, STATE
 from ..tasks.current_job import Running
@@ -79,6 +80,7 @@ class CallWatch:
         Raises InvalidArgument if loading has tried to empty one of the program's output files.
         """
         running = self._running
+        pop_refusal()  # Only the call's own uses of a lost value count.
         # A call by name has a state only if it can reach globals, such as a generator.
         state = running.headers.get(STATE) if self._is_of_program and running.origin.pool_directory else None
         if comm is None and (self._is_pickled or state is not None) and running.origin.pool_directory:
@@ -121,6 +123,7 @@ class CallWatch:
         """
         if self._unsent_inputs is not None:
             error = _add_fault(error, self._unsent_inputs.end())
+        error = _add_fault(error, pop_refusal())
         if self._generators:
             drawn = self._draws.list_drawn() if self._draws is not None else []
             repetition = copied_generators.check(self._running, self._generators, self._name_program(), drawn)

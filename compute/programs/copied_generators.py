@@ -8,6 +8,7 @@ In that case, the generator of `random` gets a new seed in the other workers, as
 import sys
 import time
 from collections.abc import Collection, Iterable, Iterator
+from functools import partial
 from hashlib import sha256
 from pathlib import Path
 from types import FunctionType
@@ -58,6 +59,8 @@ class CopiedGenerators:
 
     def watch(self, running: Running, function: Any, program: str) -> Watched:
         """Return the generators from which the next call may draw, except those that this worker owns."""
+        if type(function) is partial:
+            function = function.func
         key = program, function.__qualname__ if type(function) is FunctionType else None
         next_s, copies = self._searches.get(key, (0.0, []))
         if (start_s := time.monotonic()) >= next_s:
@@ -161,11 +164,11 @@ copied_generators: Final = CopiedGenerators()
 
 
 def _list_global_copies(code: CalledCode) -> Iterator[Copy]:
-    """Yield the generators of Python and NumPy that the code of a call uses, and never seeds."""
+    """Yield the generators of Python and NumPy that the code of a call uses. A `DrawWatch` sees if it seeds them."""
     for package, module, attribute in GLOBAL_GENERATORS:
         generator = getattr(sys.modules.get(module), attribute, None)
         generator_name = f"of the module {module.removesuffix('.mtrand')}"
-        if generator is not None and (method := code.find_method_name(generator)) and not code.may_seed("random"):
+        if generator is not None and (method := code.find_method_name(generator)):
             yield Copy(generator_name, generator, b"", code.fills_cache(method), package)
 
 

@@ -37,21 +37,22 @@ class CalledCode:
         self._functions = [*_unwrap("", function)]
         if type(function) is not FunctionType or function.__module__ not in user_modules:
             self._functions += others  # A wrapper may call anything.
+            self._uncached_codes = {found.code for found in self._functions}
             return
 
-        for caller in self._functions:  # The list grows meanwhile.
-            names = uses_of(caller.code).names
-            self._functions += [other for other in others if other.name in names or other.name == "__call__"]
-            others = [other for other in others if other.name not in names and other.name != "__call__"]
+        roots = self._functions
+        self._functions = _follow_calls(roots, others, skips_caches=False)
+        self._uncached_codes = {found.code for found in _follow_calls(roots, others, skips_caches=True)}
 
     def may_seed(self, name: str) -> bool:
         """Return whether a function may set the state of the generator with this name."""
         return any(_seeds(function.code, name) for function in self._functions)
 
     def fills_cache(self, name: str) -> bool:
-        """Return whether each function that names a generator keeps its result, in a cache or in a global."""
+        """Return whether each function that names a generator, or all its callers, may keep the result."""
         users = [function for function in self._functions if name in uses_of(function.code).names]
-        return bool(users) and all(user.is_cached or uses_of(user.code).written - {name} for user in users)
+        uncached_users = [user for user in users if user.code in self._uncached_codes and not user.is_cached]
+        return bool(users) and all(uses_of(user.code).written - {name} for user in uncached_users)
 
     def find_method_name(self, generator: object) -> str:
         """Return the name under which a function uses a generator's method, such as "rand" for `np.random.rand`.
@@ -67,6 +68,22 @@ class CalledCode:
                 if type(value) in (MethodType, BuiltinMethodType) and value.__self__ is generator:  # type: ignore[union-attr]
                     return name
         return ""
+
+
+def _follow_calls(roots: Sequence[_Function], others: Sequence[_Function], skips_caches: bool) -> list[_Function]:
+    """Return the roots, and the `others` that they may call.
+
+    With `skips_caches`, do not follow the calls of a function that has a cache or assigns to a global.
+    """
+    functions = [*roots]
+    for caller in functions:  # The list grows meanwhile.
+        uses = uses_of(caller.code)
+        if skips_caches and (caller.is_cached or uses.rebound):
+            continue
+        names = uses.names | {"__call__"}
+        functions += [other for other in others if other.name in names]
+        others = [other for other in others if other.name not in names]
+    return functions
 
 
 def _unwrap(name: str, value: Any) -> Iterator[_Function]:

@@ -27,6 +27,7 @@ LOCAL = "Executor.local(max_workers=2)"
 SEEDED = "rng = numpy.random.default_rng(42)"
 ON_IMPORT = "numpy.random.seed(1)\nrandom.seed(1)"
 HELPER = "rng = random.Random(1)\ndef reseed(generator, seed):\n    generator.seed(seed)"
+CACHED_BY_CALLER = "def make():\n    return {}.random()\n@functools.cache\ndef load():\n    return make()"
 CACHED = f"{SEEDED}\n@functools.cache\ndef make_weight():\n    return rng.random()"
 
 
@@ -70,8 +71,9 @@ def test_only_one_worker_may_draw_from_a_seeded_generator(desk, setup, is_module
         ("def sample(rng=random.Random(1)):\n    return rng.random()", "sample()"),
         (SEEDED, "rng.spawn(1)[0].random()"),
         (ON_IMPORT, "numpy.random.rand()"),
+        (ON_IMPORT, "numpy.random.seed(index) if index < 0 else numpy.random.rand()"),
     ],
-    ids=["reads a seed", "seeds elsewhere", "item", "default", "spawn", "global"],
+    ids=["reads a seed", "seeds elsewhere", "item", "default", "spawn", "global", "optional seed"],
 )
 def test_other_repetitions_fail_too(desk, setup, expression):
     assert_repetitions_fail(*run(desk, setup, expression, is_module=True))
@@ -97,6 +99,8 @@ def test_a_shared_pool_refuses_the_repetitions_of_each_program(desk):
         (SEEDED, "numpy.random.default_rng([42, index]).random() + (rng is None)", 6),
         (HELPER, "reseed(rng, index) or rng.random()", 6),
         (CACHED, "make_weight()", 1),
+        (f"{ON_IMPORT}\n{CACHED_BY_CALLER.format('random')}", "load()", 1),
+        (f"{ON_IMPORT}\n{CACHED_BY_CALLER.format('numpy.random')}", "load()", 1),
         (ON_IMPORT, "random.random()", 6),
         (ON_IMPORT, "numpy.random.seed(index) or numpy.random.rand()", 6),
         (f"{ON_IMPORT}\nfrom numpy.random import seed as start", "start(index) or numpy.random.rand()", 6),
@@ -109,6 +113,8 @@ def test_a_shared_pool_refuses_the_repetitions_of_each_program(desk):
         "unused",
         "seeded by a helper",
         "fills a cache",
+        "cached by the caller",
+        "NumPy's cached by the caller",
         "global of Python",
         "global seeded by the call",
         "global seeded unseen",

@@ -503,6 +503,35 @@ def test_a_change_that_cannot_be_pickled_holds_where_it_is_only_compared_with_no
 
 
 @pytest.mark.long
+def test_a_call_fails_if_it_catches_the_refusal_or_would_connect_by_itself(same):
+    store = """
+        import sqlite3
+        DB = None
+
+        def connect_lazily():
+            global DB
+            if DB is None:
+                DB = sqlite3.connect(":memory:")
+            return DB.total_changes
+
+        def forgive():
+            try:
+                return DB.total_changes
+            except Exception:
+                return None
+    """
+    script = """
+        import sqlite3, store
+
+        store.DB = sqlite3.connect("other.db")
+        with Pool() as pool:
+            for function in store.connect_lazily, store.forgive:
+                print(str(pool.submit(function).exception()).partition(",")[0])
+    """
+    assert same.run("local", script, {"store.py": store}).stdout == "the call uses store.DB\n" * 2
+
+
+@pytest.mark.long
 @pytest.mark.parametrize("replaces", [True, False])
 def test_only_the_calls_that_use_a_replaced_connection_fail_until_the_initializer_sets_it(same, replaces):
     store = """

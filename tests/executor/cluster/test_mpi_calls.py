@@ -596,6 +596,19 @@ def test_the_warnings_about_an_mpi_call_are_repeated_when_its_result_is_reused(d
 
 
 @pytest.mark.long
+def test_a_constant_of_a_script_that_runs_only_in_the_first_task_reaches_all_ranks(desk):
+    done = desk.python("""
+        import os, penstock
+
+        if os.environ.get("SLURM_PROCID", "0") == "0":
+            SIZE = 3
+            with penstock.Executor.local(ranks=2) as executor:
+                print(executor.submit(lambda: SIZE).result())
+    """)
+    assert done.stdout == "3\n"
+
+
+@pytest.mark.long
 def test_a_rank_from_a_variable_is_each_ranks_own_in_a_module_and_is_refused_in_the_script(desk):
     desk.write("parts.py", "import os\nPART = int(os.getenv('PMI_RANK') or os.getenv('OMPI_COMM_WORLD_RANK', 0))")
     definitions = """
