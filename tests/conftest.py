@@ -17,6 +17,8 @@ from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 from kit.random_steps import SEARCH
 
+# The idle threads of OpenBLAS otherwise spin for about 0.1 s in each process that imports NumPy.
+os.environ.setdefault("OPENBLAS_THREAD_TIMEOUT", "10")
 gc.set_threshold(10_000)  # With Python's default, collections take a twentieth of the time of the tests.
 
 # The same examples in each run, so that a release cannot turn red by itself; `make drill-properties` tries new ones.

@@ -46,6 +46,7 @@ def collect(*arguments):
     return subprocess.check_output(command, cwd=ROOT, text=True, timeout=240)
 
 
+@pytest.mark.long
 def test_the_mark_alone_divides_the_long_tier():
     whole, parallel, alone = (
         re.findall(r"::.*", collect("--tier", "long", "-m", marks, "tests/faults/test_network.py"))

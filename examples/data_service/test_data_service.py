@@ -81,6 +81,7 @@ def write(asks: dict[str, Ask]) -> Ask:
 ADD = "INSERT INTO riders (name) VALUES (?) RETURNING id"
 
 
+@pytest.mark.long
 def test_the_index_page(web: TestClient) -> None:
     page = web.get("/")
     assert page.headers["content-type"].startswith("text/html")
@@ -138,6 +139,7 @@ def test_jobs_that_came_past_the_service(local: Local) -> None:
             assert local.admin.call(queue, wrong, timeout=20)["code"] == 400
 
 
+@pytest.mark.long
 def test_crashed_workers_are_replaced(asks: dict[str, Ask], write: Ask, read: Any) -> None:
     write(ADD, "ana")
 

@@ -41,6 +41,7 @@ def write(client: penstock.Client, database: Database, sql: str) -> None:
             t.delete("rows", key) if row is None else t.put("rows", key, row)
 
 
+@pytest.mark.long_except("0")
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_copies_agree(broker: Broker, open_database, seed: int) -> None:

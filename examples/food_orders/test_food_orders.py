@@ -109,6 +109,7 @@ def type_as(local: Local, user: str, *lines: str) -> str:
     return runner.invoke(cli, ["order"], "\n".join([*lines, ""])).output
 
 
+@pytest.mark.long
 def test_the_shop_is_as_it_was_after_a_restart(local: Local) -> None:
     seen = type_as(local, "dan", "y", "order", "pickup", "0", "n", "quit")
     assert "Welcome back" in seen

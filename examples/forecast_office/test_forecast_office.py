@@ -109,12 +109,14 @@ def test_people_sign_in_and_nobody_but_themselves_knows_their_passwords(office: 
     assert shell("max", PASSWORD).startswith("Error: ")
 
 
+@pytest.mark.long
 def test_users_see_names_and_roles_and_never_a_password(say: Say) -> None:
     seen = dict(line.split() for line in say("admin", "get_users").splitlines())
     assert seen == {"admin": "admin", "ana": "manager", "olga": "other"}
     assert say("ana", "get_users").split() == ["ana", "manager"]
 
 
+@pytest.mark.long
 def test_long_names_stay_apart_from_what_follows(say: Say) -> None:
     say("admin", f"add_user maria.schmidt manager {PASSWORD}")
     assert "  maria.schmidt manager\n" in say("admin", "get_users")
@@ -132,6 +134,7 @@ def test_nobody_can_disable_the_office(say: Say) -> None:
     assert "last admin" in say("admin", "delete_user admin")
 
 
+@pytest.mark.long
 def test_the_rule_for_passwords_comes_before_one_types_it_twice(office: Office, say: Say) -> None:
     lines = "\n".join(["add_user eve other", "short", PASSWORD, PASSWORD, "quit"])
     command = ["shell", str(office.address_file), "--user", "admin", "--password", office.first_password]

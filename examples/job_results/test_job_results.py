@@ -78,6 +78,7 @@ def contents(local: Local, kind: str) -> tuple[list[str], list[str]]:
     return ids, [row.key.removeprefix(WAITING) for row in local.admin.table(f"{kind}.risk").scan(WAITING)]
 
 
+@pytest.mark.long_except("results")
 def test_what_is_pushed_is_pulled_once_in_order(local: Local, callers: dict[str, Caller], kind: str) -> None:
     max, message = callers["max"], EXAMPLES[kind]
     for id in ("b", "a"):

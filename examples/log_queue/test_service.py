@@ -119,6 +119,7 @@ def test_up_keeps_the_data_however_it_ends_and_leaves_no_process(tmp_path: Path)
             wait_until(lambda started=started: not any(map(runs, started)), f"a process of {started} stays", 30)
 
 
+@pytest.mark.long
 def test_the_sdk_uses_the_address_that_up_prints(tmp_path: Path) -> None:
     with free_port() as port, running_up("log_queue", tmp_path, "--port", port) as up:
         program = "\n".join(map(up.line, ("from log_queue", "Producer(", "Consumer(")))

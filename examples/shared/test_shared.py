@@ -53,6 +53,7 @@ def web(local: Local) -> TestClient:
     return TestClient(app)
 
 
+@pytest.mark.long
 def test_a_service_has_the_rights_of_its_caller(local: Local, web: TestClient) -> None:
     assert web.post("/letters").status_code == 401
     assert web.post("/login", json={"user": "ana", "password": "wrong password"}).status_code == 401

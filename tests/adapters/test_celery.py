@@ -72,6 +72,7 @@ def log(tasks: Any, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
         yield path
 
 
+@pytest.mark.long
 def test_results_retries_and_countdowns(tasks: Any, log: Path) -> None:
     result = tasks.add.apply_async((1, 2), countdown=0.2, priority=5)
     assert result.get(LIMIT_S) == 3

@@ -59,6 +59,7 @@ def test_the_ranks_of_the_pools_decide_how_many_calls_run_at_once(endpoint: str)
         assert joblib.effective_n_jobs() == 3
 
 
+@pytest.mark.long
 def test_large_arrays_lie_in_a_shared_folder_until_all_calls_have_ended(endpoint: str, tmp_path: Path) -> None:
     def describe(array: Any) -> tuple[str, float, list[str]]:
         return type(array).__name__, float(array.sum()), [path.name for path in tmp_path.glob("*/*")]
@@ -104,6 +105,7 @@ def test_a_failure_is_raised_as_it_was_and_the_other_calls_are_cancelled(endpoin
         wait_until(lambda: client.count_jobs(FUNCTIONS_QUEUE)["cancelled"] == 3, "the other calls to be cancelled")
 
 
+@pytest.mark.long
 def test_the_running_calls_of_a_failed_loop_free_their_workers_without_a_grace_period(tmp_path: Path) -> None:
     def hang_or_fail(hangs: bool) -> None:
         import time

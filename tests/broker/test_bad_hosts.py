@@ -25,6 +25,7 @@ def test_no_job_dies_of_a_bad_host(options, bad, count, took_ms):
     assert lab.dead == 0
 
 
+@pytest.mark.long
 def test_jobs_that_run_for_hours_survive_a_bad_host():
     lab = Lab(step_ms=5_000)
     lab.run([Job(1_800_000, "c")] * 12)
@@ -189,6 +190,7 @@ def test_long_waits_hide_no_retry_whose_wait_is_over(options):
     assert lab.dead == 0
 
 
+@pytest.mark.long
 def test_other_keys_overtake_the_jobs_of_a_paused_task():
     lab = Lab("ab", ranks=1, ordered_by="key")
     lab.run([Job(2_000, "a", key=f"k{at}") for at in range(100)], until=lambda: len(lab.done) >= 4)
@@ -199,6 +201,7 @@ def test_other_keys_overtake_the_jobs_of_a_paused_task():
     assert lab.done.index(100) < lab.done.index(101)
 
 
+@pytest.mark.long_except("0")
 @pytest.mark.parametrize("seed", range(0, 12, 3))
 def test_keys_keep_their_order_and_no_job_is_lost_whatever_is_withheld(seed, monkeypatch):
     monkeypatch.setattr("penstock.broker.node.job_choice.AHEAD_MAX", 12)
@@ -237,6 +240,7 @@ SWEEPS = {
 }  # fmt: skip
 
 
+@pytest.mark.long_except("all-a]")
 @pytest.mark.parametrize("hosts", ["a", "abc"])
 @pytest.mark.parametrize("name", SWEEPS)
 def test_a_sweep_with_wrong_jobs_is_hardly_slower_and_blames_no_host(name, hosts, monkeypatch):

@@ -91,6 +91,7 @@ def test_declared_queues_are_created_and_follow_edits_but_are_never_deleted():
         assert "WARNING" not in reload(daemon, edited)
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_a_restart_applies_only_the_edited_options(tmp_path):
     with PrivateDaemon(DECLARED, tmp_path) as daemon, penstock.connect(daemon.endpoint) as client:
@@ -136,6 +137,7 @@ def test_an_edited_ttl_leaves_the_declared_size_of_results_alone():
     assert after.items() <= apply_edit(before, {"q": before}, after).items()
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_the_edit_of_a_replica_does_not_undo_what_an_operator_has_configured():
     with PrivateCluster(3, DECLARED, curve=False) as cluster:
@@ -151,6 +153,7 @@ def test_the_edit_of_a_replica_does_not_undo_what_an_operator_has_configured():
             assert client.describe("orders").max_messages == 7
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_each_new_primary_of_a_cluster_with_users_creates_what_is_missing():
     with PrivateCluster(3, 'auth = true\n[queues.fair]\nfair_by = "user"\n' + DECLARED) as cluster:

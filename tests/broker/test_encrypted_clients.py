@@ -56,7 +56,7 @@ def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return tmp_path
 
 
-@pytest.fixture(scope="module", params=["tcp", pytest.param("ipc", marks=pytest.mark.slow)])
+@pytest.fixture(scope="module", params=["tcp", "ipc"])
 def daemon(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[PrivateDaemon]:
     listen = "tcp://127.0.0.1:*" if request.param == "tcp" else f"ipc://{tmp_path_factory.mktemp('ipc')}/socket"
     with PrivateDaemon(USERS, listen=listen) as daemon:
@@ -103,7 +103,7 @@ def test_a_user_connects_with_a_password_and_from_then_on_with_a_key(daemon: Pri
         client.delete("a")
 
 
-@pytest.mark.long_except("tcp")
+@pytest.mark.long
 def test_an_event_loop_connects_as_well(daemon: PrivateDaemon, login: Token) -> None:
     async def names() -> list[str]:
         async with penstock.connect_async(str(address_of(daemon)), "admin", password_of(daemon)) as client:
@@ -115,6 +115,7 @@ def test_an_event_loop_connects_as_well(daemon: PrivateDaemon, login: Token) -> 
     assert "b" not in asyncio.run(names())
 
 
+@pytest.mark.long_except("tcp")
 def test_the_first_password_is_for_the_owner_of_the_data_folder_alone(daemon: PrivateDaemon) -> None:
     file = daemon.data / "admin.login"
     assert stat.S_IMODE(file.stat().st_mode) == 0o600
@@ -479,6 +480,7 @@ def new_user(admin: Token, name: str) -> Token:
         return admin._replace(secret=add_key(client, user=name, name="a"), user=name, is_login=False)
 
 
+@pytest.mark.long
 def test_a_user_has_a_limited_number_of_connections_and_hears_of_it(limited: tuple[PrivateDaemon, Token]) -> None:
     daemon, admin = limited
     ana = new_user(admin, "ana")

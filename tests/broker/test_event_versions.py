@@ -98,6 +98,7 @@ def test_each_event_reaches_its_version_and_only_bad_events_die(kind, options, s
         assert (of_key := [offset for offset in handled if keys[offset] == key]) == sorted(of_key)
 
 
+@pytest.mark.long_except("queue")
 @pytest.mark.parametrize("kind", ["queue", "topic"])
 def test_a_backlog_for_a_busy_version_does_not_hide_later_events(kind):
     world, user, (old, _) = start(kind)

@@ -9,6 +9,7 @@ from penstock.broker.node.wait_queues import STALE_MAX, Waiter, WaitQueues
 from penstock.protocol import wire
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_outcomes_are_forgotten_as_fast_as_jobs_end() -> None:
     """Also if far more jobs end than one command forgets."""

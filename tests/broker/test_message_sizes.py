@@ -144,6 +144,7 @@ def random_step(ana: Client, random: Random) -> None:
         ana.do(op, queue=name, **{"move": {"target": other, "limit": 3}, "job_cancel": {"offset": offset}}.get(op, {}))
 
 
+@pytest.mark.long_except("0")
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_the_count_follows_every_way_of_finishing_through_restarts(seed: int) -> None:

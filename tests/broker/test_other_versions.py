@@ -95,6 +95,7 @@ def test_a_misspelt_argument_does_not_wait_for_a_busy_pool(other):
     assert (lab.dead, lab.refused) == (1, {1: 1})
 
 
+@pytest.mark.long_except("options0")
 @pytest.mark.parametrize("options", [*QUEUE_KINDS, {"fair_by": "tenant", "max_leased_per_tenant": 100}])
 def test_many_refused_jobs_hide_no_job_that_the_pool_can_run(options):
     lab = Deploy({"a": OLD, "b": NEW}, **options)

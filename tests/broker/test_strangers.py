@@ -144,6 +144,7 @@ def test_strangers_that_send_much_in_their_handshake_occupy_no_memory(daemon: Pr
     assert connect_s(admin) < HONEST_S
 
 
+@pytest.mark.long
 def test_thousands_of_silent_connections_keep_nobody_out(daemon: PrivateDaemon, admin: Token) -> None:
     raise_file_limit()
     with ExitStack() as strangers:

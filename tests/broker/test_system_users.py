@@ -155,6 +155,7 @@ def test_a_second_user_gets_nothing_from_any_socket(start, open_directory):
     assert ("ok" in seen_by_owner.values()) == (start is not up_with_users), seen_by_owner
 
 
+@pytest.mark.long
 @needs_second_user
 def test_a_listed_user_is_served_and_others_are_told_the_remedies(open_directory):
     settings = f'[security]\nsystem_users = [{OTHER_USER}, "nobody", "who-has-left"]\n'

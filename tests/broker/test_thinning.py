@@ -234,6 +234,7 @@ def test_an_entry_waits_until_its_thinned_copy_fits_on_the_disk(client, monkeypa
     assert stored(client) == [7]
 
 
+@pytest.mark.long_except("fsync")
 @pytest.mark.slow
 @pytest.mark.parametrize("durability", ["fsync", "interval"])
 def test_lmdb_reuses_the_freed_pages(tmp_path, durability):

@@ -30,6 +30,7 @@ ROWS = """
 """
 
 
+@pytest.mark.long
 def test_calls_append_again_once_their_rows_are_gone(study):
     def run():
         computed = study.run(study.ours).computed

@@ -187,6 +187,7 @@ def test_an_order_that_the_script_has_set_is_refused(judge):
     assert judge("X = ['a', 'b']", "X = ['b', 'a']", is_set_by_script=True) == "refused"
 
 
+@pytest.mark.long
 def test_a_study_notices_a_setting_beside_a_varying_part(same):
     files = {"config.py": f"{IMPORTS}X = {{'started': time.time(), 'rate': {RATE}}}"}
     script = """
@@ -204,6 +205,7 @@ def test_a_study_notices_a_setting_beside_a_varying_part(same):
     assert [(run.stdout, run.computed) for run in runs] == [("2\n", 1), ("2\n", 0), ("3\n", 1)]
 
 
+@pytest.mark.long
 def test_a_study_notices_a_file_that_a_module_loads_from_the_working_directory(same):
     config = f"{IMPORTS}X = (Path.cwd() / 'rate.txt').read_text()"
     script = """

@@ -198,7 +198,7 @@ def test_a_call_runs_if_its_query_may_read_a_global_that_is_not_sent_with_it():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in (1, 2, 3))])
+@pytest.mark.parametrize("seed", range(4))
 def test_a_program_that_is_edited_at_random_never_gets_a_stale_result(seed, tmp_path, monkeypatch):
     monkeypatch.syspath_prepend(tmp_path)
     monkeypatch.setattr(sys, "dont_write_bytecode", True)

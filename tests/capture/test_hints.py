@@ -67,6 +67,7 @@ def test_only_the_names_that_python_would_evaluate_are_found(hint, names, monkey
     assert find_hinted_globals(main.Row) == names
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_a_module_loads_the_classes_of_the_script_and_their_edits_count(study):
     work = f"""

@@ -152,6 +152,7 @@ def describe(answers, earlier_answers):
     return ["reused" if answer in earlier_answers else answer.split()[0] for answer in answers]
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_a_restarted_pool_serves_the_results_that_its_environment_would_give(desk):
     desk.write("lab.py", TASKS)

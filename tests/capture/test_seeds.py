@@ -125,7 +125,8 @@ def count_reused(first, second):
     return {name: len({*first[name]} & {*second[name]}) for name in first}
 
 
-@pytest.mark.parametrize("is_shared", [False, pytest.param(True, marks=pytest.mark.long)], ids=["study", "shared"])
+@pytest.mark.long
+@pytest.mark.parametrize("is_shared", [False, True], ids=["study", "shared"])
 def test_another_seed_repeats_exactly_the_calls_that_draw(desk, is_shared):
     executor = "penstock.Executor.local('study', max_workers=1)"
     if is_shared:

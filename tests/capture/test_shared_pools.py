@@ -108,7 +108,7 @@ def test_changes_to_an_imported_object_reach_the_pool_without_a_request(desk):
     assert (done.stdout, done.stderr) == ("[500, 1000]\n" * 2, "")
 
 
-@pytest.mark.long_except("any")
+@pytest.mark.long
 @POOLS
 def test_a_script_that_changes_nothing_gets_no_warning(desk, allowed, options):
     start_pool(desk, allowed, CONFIG.replace("len(sys.argv[1:])", "0"))  # Only the script reads the command line.
@@ -159,6 +159,7 @@ PER_PROCESS = """
 """
 
 
+@pytest.mark.long
 def test_a_pool_that_takes_the_state_refuses_only_a_setting_that_it_cannot_replace(desk):
     desk.write("config.py", PER_PROCESS)
     desk.pool("--allow", "*")
@@ -226,6 +227,7 @@ ORDINARY = """
 """
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("allowed", "options"),
     [("", ""), ("*", "pickled=True, state=True"), ("*", "pickled=True"), ("config", "")],

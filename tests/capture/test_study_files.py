@@ -328,6 +328,7 @@ def test_going_back_to_an_earlier_parameter_restores_its_outputs(study):
         study.check(computed=3)
 
 
+@pytest.mark.long
 def test_a_second_stage_reads_the_outputs_of_the_first(study):
     script = """
         from pathlib import Path

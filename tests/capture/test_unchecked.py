@@ -129,6 +129,7 @@ SERVERS = """
 """
 
 
+@pytest.mark.long
 def test_a_call_that_has_asked_a_server_is_reused_only_with_an_age(desk, url):
     pytest.importorskip("requests")
     fetching = ["with_urllib", "with_requests", "in_subtask", "over_open_connection", "over_it_again"]
@@ -213,6 +214,7 @@ DATABASE = """
 """
 
 
+@pytest.mark.long
 def test_a_database_driver_that_connects_in_compiled_code_is_a_server(desk):
     with postgres() as (host, database):
         database.execute("create table numbers as select 1 as x")
@@ -300,6 +302,7 @@ DATES = """
 DATE_READERS = ["now", "now_again", "today", "formatted", "without_time", "default", "partial_default"]
 
 
+@pytest.mark.long
 def test_a_call_that_has_read_the_date_is_reused_only_with_an_age(desk):
     runs = Runs(desk, DATES)
     runs.compute()
@@ -327,7 +330,7 @@ def test_the_date_counts_if_pandas_or_numpy_reads_it_for_the_call(desk):
     assert runs.compute() == ["parsed", "now", "of_numpy"]
 
 
-@pytest.mark.long_except("both")
+@pytest.mark.long
 @pytest.mark.parametrize("tools", ["debugger", "coverage", "both"])
 def test_the_date_is_noticed_beside_a_debugger_and_a_coverage_tool(desk, tools):
     source = f"""
@@ -437,7 +440,7 @@ SUBMITTERS = {
 }
 
 
-@pytest.mark.long_except("pool")
+@pytest.mark.long
 @pytest.mark.parametrize("place", SUBMITTERS)
 def test_a_task_declares_its_files(desk, place):
     desk.write("lab.py", TASKS)
@@ -452,6 +455,7 @@ def test_a_task_declares_its_files(desk, place):
     assert desk.python(SUBMITTERS[place]).stdout == "4:2 1:1 5:2\n", "files=[] says that no hidden input changes"
 
 
+@pytest.mark.long
 def test_a_cached_file_the_time_zone_and_a_locale_that_is_set_are_inputs(desk):
     source = """
         import datetime, locale, pathlib
@@ -530,6 +534,7 @@ LIBRARIES = """
 """
 
 
+@pytest.mark.long
 def test_the_usual_libraries_need_no_declaration(desk):
     for name in ("tqdm", "pandas", "pyarrow", "scipy", "sklearn", "matplotlib", "pydantic", "mpi4py"):
         if find_spec(name) is None:

@@ -41,12 +41,14 @@ def test_publishing_to_one_of_many_is_measured_against_a_lone_one(setting: Setti
     assert set(scale_cases.COLUMNS[case]) <= set(row)
 
 
+@pytest.mark.long
 def test_every_message_reaches_one_of_the_parked_consumers(setting: Setting) -> None:
     row = scale_cases.measure_parked(setting)
     assert row["clients"] == 30
     assert row["p50_ms"] > 0
 
 
+@pytest.mark.long
 def test_restarts_are_measured_with_few_and_with_many_queues(setting: Setting) -> None:
     row = scale_cases.measure_restarts(setting)
     assert (row["few_made"], row["made"]) == (5, 20)

@@ -102,6 +102,7 @@ def test_the_command_of_the_manual_waits_for_a_replica_that_lags(tmp_path):
         assert cluster.info(primary % 3 + 1).applied >= last_entry
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_token_add_says_that_the_cluster_has_not_formed_and_can_wait_for_it(capsys):
     with closing(PrivateCluster(3, "auth = true\n")) as cluster:

@@ -109,6 +109,7 @@ def test_status_is_that_of_the_primary_whichever_node_is_asked(cluster: PrivateC
     )
 
 
+@pytest.mark.long
 def test_status_shows_every_member_with_its_role(shell: Shell) -> None:
     record = status(shell)
     assert sorted(member["node"] for member in record["members"]) == [1, 2, 3]
@@ -135,6 +136,7 @@ def test_status_is_that_of_the_daemon_that_is_asked(cluster: PrivateCluster) -> 
         assert (record["role"] == "primary") == (daemon.listen == primary)
 
 
+@pytest.mark.long
 def test_a_node_does_not_start_without_the_others_in_its_configuration(own_cluster: PrivateCluster) -> None:
     folder = own_cluster.nodes[2].data
     own_cluster.nodes[2].stop()
@@ -144,6 +146,7 @@ def test_a_node_does_not_start_without_the_others_in_its_configuration(own_clust
     assert "[[cluster.peer]]" in alone.stderr
 
 
+@pytest.mark.long
 def test_a_backup_is_refused_by_the_cluster_and_good_for_going_on_alone(
     own_cluster: PrivateCluster, tmp_path: Path
 ) -> None:

@@ -76,6 +76,7 @@ def test_log_without_detach_is_usage(shell: Any) -> None:
     assert shell("pool", "start", "--log", "x").returncode == 2
 
 
+@pytest.mark.long
 def test_the_demo_forecasts_and_every_result_agrees_with_polyfit(shell: Any) -> None:
     done = shell("demo", "forecast", "--jobs", "200", "--json")
     assert done.returncode == 0, done.stderr

@@ -24,6 +24,7 @@ MODEL = """
 """
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_health_warns_only_of_code_that_really_differs_and_stop_counts_what_it_interrupts(desk):
     for directory, comment, value in ("a", "one", 1), ("b", "another", 1), ("c", "one", 2):

@@ -39,6 +39,7 @@ def test_health_names_a_replica_with_a_slow_disk():
         assert "a disk that the jobs do not use" in line
 
 
+@pytest.mark.long
 def test_health_shows_the_error_of_a_supervised_pool_until_it_starts(desk):
     options = "--tasks=deployed", "--no-mpi", f"--parent-pid={os.getpid()}"
     desk.write("deployed.py", "import missing_library, penstock\n@penstock.task(queue=QUEUE)\ndef fit(): pass")
@@ -52,6 +53,7 @@ def test_health_shows_the_error_of_a_supervised_pool_until_it_starts(desk):
     wait_until(lambda: "keeps failing" not in warnings_of(desk.penstock), "the end of the warning")
 
 
+@pytest.mark.long
 def test_only_pools_report_failures_and_only_users_who_see_all_pools_read_them():
     def fail(client):
         client._run(ask("pool_failure", host="n1", tasks="model", started_ms=1, why="private\x1b"))

@@ -122,6 +122,7 @@ def test_a_job_behind_others_is_only_a_matter_of_time(timed: Shell, broker: Brok
         assert client._run(idle.explain_not_taken("q", 8)) == "queue q is paused: resume it"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("words", "code"), [([], 0), (["--timeout", "1s"], 6)], ids=["patient", "timeout"])
 def test_a_waiting_command_outlasts_an_outage_unless_it_has_a_timeout(tmp_path, monkeypatch, capfd, words, code):
     def interrupt_service():

@@ -110,6 +110,7 @@ def test_commands_and_readers_tell_the_user(shell, name, caplog):
     assert "no result is kept" in saved.stdout
 
 
+@pytest.mark.long
 def test_arrays_survive_an_export(shell):
     def arrays(lines):
         return json.loads(lines.splitlines()[1])["arrays"]

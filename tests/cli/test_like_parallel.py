@@ -59,7 +59,7 @@ def job_run(place, how):
     return f"{shlex.join(PENSTOCK)} job run --queue {place.queue} {how}"
 
 
-@pytest.mark.long_except("--wait-line1")
+@pytest.mark.long
 @pytest.mark.skipif(shutil.which("parallel") is None, reason="GNU parallel is not installed")
 @pytest.mark.parametrize(
     ("how", "line"), [*(("--wait", it) for it in LINES), *(("--local", it) for it in [*ONLY_LOCAL, *LINES[-7::3]])]

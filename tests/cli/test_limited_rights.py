@@ -35,6 +35,7 @@ def tokens() -> Iterator[dict[str, str]]:
         yield made
 
 
+@pytest.mark.long_except("list study")
 @pytest.mark.parametrize(
     "command",
     [

@@ -88,6 +88,7 @@ def test_the_folder_of_a_running_daemon_is_copied_first(daemon: PrivateDaemon) -
         pass
 
 
+@pytest.mark.long
 def test_users_and_the_audit_log_are_shown_without_a_key() -> None:
     with PrivateDaemon("[security]\nauth = true\n") as daemon:
         address = (daemon.data / "address").read_text().strip()

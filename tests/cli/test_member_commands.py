@@ -105,6 +105,7 @@ def test_only_the_commands_of_admins_have_the_key(tmp_path):
             assert builds.submit_command(look).wait(WAIT_S) == "dead"
 
 
+@pytest.mark.long
 def test_a_confined_command_has_a_token_of_its_submitter(tmp_path):
     script = """
 import penstock, sys
@@ -129,6 +130,7 @@ except penstock.PermissionDenied:
         assert sum(token.name.startswith("confined") for token in admin.users.tokens()) == 2, "tokens are reused"
 
 
+@pytest.mark.long
 def test_configured_pools_confine_code_and_keep_the_key_for_their_tasks(tmp_path):
     app = tmp_path / "deploy/app"
     app.mkdir(parents=True)
@@ -148,6 +150,7 @@ def test_configured_pools_confine_code_and_keep_the_key_for_their_tasks(tmp_path
         assert run_script(admin, "touch output && echo written", cwd=app) == "written\n"
 
 
+@pytest.mark.long
 def test_the_pool_of_up_lets_calls_write_beside_the_modules_but_not_into_them(tmp_path):
     (tmp_path / "chores.py").write_text(SAVING_TASK)
     (tmp_path / "chores").mkdir()  # This directory is no package.
@@ -211,6 +214,7 @@ def test_the_token_of_a_command_ends_soon_after_it_and_with_its_pool(tmp_path):
         assert count_tokens(admin) == 0
 
 
+@pytest.mark.long
 @pytest.mark.skipif(not shutil.which("unshare"), reason="needs unshare")
 def test_without_namespaces_only_the_code_of_admins_runs(tmp_path):
     limit = 'echo 0 >/proc/sys/user/max_user_namespaces && exec "$@"'  # This affects only the new namespace.
@@ -226,6 +230,7 @@ def test_without_namespaces_only_the_code_of_admins_runs(tmp_path):
         assert call_shell(admin, "echo function").result(WAIT_S) == "function"
 
 
+@pytest.mark.long
 @pytest.mark.skipif(os.name == "nt" or os.geteuid() != 0, reason="needs root")
 def test_a_confined_command_of_root_cannot_use_the_private_files_of_other_system_users(tmp_path):
     home = tmp_path / "bob"
@@ -248,6 +253,7 @@ def test_a_confined_command_of_root_cannot_use_the_private_files_of_other_system
         assert "Permission denied" in failure.value.stderr
 
 
+@pytest.mark.long
 def test_a_failed_command_says_that_it_was_confined(tmp_path):
     (tmp_path / "no-interpreter").write_text("true\n")
     (tmp_path / "no-interpreter").chmod(0o755)
@@ -282,6 +288,7 @@ def test_a_failed_command_says_that_it_was_confined(tmp_path):
             assert "hint: the command was confined" not in done.stderr
 
 
+@pytest.mark.long
 def test_a_command_in_a_confined_pool_says_so(tmp_path):
     with start(tmp_path, *UP, "--allow", "math") as (admin, ana, _):
         admin.configure("commands", max_failures=1)

@@ -61,7 +61,7 @@ def with_openpyxl(path, names, rows, rng, locale):
     book.save(path)
 
 
-@pytest.mark.parametrize("write", [with_csv, with_openpyxl, pytest.param(with_pandas, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("write", [with_csv, with_openpyxl, with_pandas])
 def test_each_cell_arrives_with_its_value_or_the_file_is_refused(tmp_path, write):
     refused = 0
     for seed in range(40 if write is with_openpyxl else 400):

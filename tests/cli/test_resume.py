@@ -73,8 +73,9 @@ def hanging_at(name, names):
     pid.replace("old")
 
 
+@pytest.mark.long
 @pytest.mark.skipif(shutil.which("parallel") is None, reason="GNU parallel is not installed")
-@pytest.mark.parametrize("count", [6, pytest.param(300, marks=pytest.mark.long)])
+@pytest.mark.parametrize("count", [6, 300])
 def test_a_run_that_is_killed_twice_leaves_the_same_files_as_gnu_parallel(count):
     names = [f"{number:03}.txt" for number in range(count)]
     Path("gnu").mkdir()
@@ -117,6 +118,7 @@ def test_commands_that_have_left_the_list_do_not_run():
     assert ran() == ["a", "d"]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("options", [[], pytest.param(["--json", "--queue", "other"], marks=pytest.mark.long)])
 def test_a_resumed_run_names_jobs_by_their_ids_in_the_directory(options):
     run(*RESUME, *WORK, ":::", "a", "b")
@@ -218,6 +220,7 @@ def test_a_directory_may_have_the_name_of_a_program(words):
     assert run(*LOCAL, *words.split(), ":::", "echo")[:2] == (0, b"\n")
 
 
+@pytest.mark.long
 def test_commands_run_again_after_a_change_of_their_files():
     script = Path("count.sh")
     script.write_text('#!/bin/sh\nwc -l <"$1"\necho "$1" >>started.log\n')
@@ -239,6 +242,7 @@ def test_commands_run_again_after_a_change_of_their_files():
     assert b"2 to run again (changed: count.sh)" in stderr
 
 
+@pytest.mark.long
 def test_a_record_is_compared_but_not_shown_whatever_the_size_of_the_output():
     Path("short").write_text("1")
     Path("long").write_text("1" * 100_000)
@@ -254,6 +258,7 @@ def test_a_record_is_compared_but_not_shown_whatever_the_size_of_the_output():
     assert [json.loads(line)["result"]["stdout"] for line in run(*command)[1].splitlines()] == ["22", "33"]
 
 
+@pytest.mark.long
 def test_a_command_that_has_changed_its_file_is_not_repeated():
     Path("a.txt").write_text("x\n")
     Path("b.txt").write_text("y")

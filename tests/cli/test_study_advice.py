@@ -41,6 +41,7 @@ def test_the_table_is_advised_only_for_the_calls_of_a_study(
     assert caplog.messages == [WARNING + advice if is_advised else WARNING]
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_the_job_records_of_a_study_keep_their_rows_and_point_to_its_table(desk):  # noqa: F811
     desk.python("""

@@ -113,6 +113,7 @@ def test_tenants_survive_an_export(shell: Shell, tmp_path: Path) -> None:
         assert (waiting(client, "exported"), client.describe("exported").max_leased_per_tenant) == ({"a": 2, "b": 1}, 3)
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_users_take_turns_and_need_the_right_read_to_see_names() -> None:
     with (

@@ -58,6 +58,7 @@ def store_login(endpoint, fault):
 FAULTS = pytest.mark.parametrize("fault", ["open", "damaged", "dangling"])
 
 
+@pytest.mark.long_except("open")
 @FAULTS
 def test_the_health_check_passes_with_a_warning(here: Here, secured, fault):
     store_login(secured, fault)

@@ -32,6 +32,7 @@ def install(tmp_path):
     return run
 
 
+@pytest.mark.long
 @pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="this machine has no systemd-analyze")
 def test_the_unit_is_valid_and_its_command_runs_only_with_its_data(install, tmp_path):
     options = "--tasks", "model", "--ranks", "1", "--no-mpi", "--listen", "tcp://127.0.0.1:*"

@@ -85,6 +85,7 @@ def ana(admin: Person, address: str, tmp_path: Path) -> Iterator[Person]:
     admin.ok("user", "delete", "ana", "--yes")
 
 
+@pytest.mark.long
 def test_health_needs_a_login_only_to_tell_whether_the_node_is_ready(
     daemon: PrivateDaemon, admin: Person, tmp_path: Path
 ) -> None:
@@ -269,6 +270,7 @@ def test_a_password_file_may_have_spaces_at_the_ends(tmp_path: Path, monkeypatch
         Person("", tmp_path).ok("login", address, "--user", "admin", "--password-stdin", stdin=file.read_bytes())
 
 
+@pytest.mark.long
 def test_who_has_logged_out_has_no_key_any_more(ana: Person) -> None:
     file = ana.home / ".config" / "penstock" / "contexts.toml"
     before = file.read_text()
@@ -609,6 +611,7 @@ def test_a_token_works_beside_a_node_that_it_does_not_know(
         assert connected.whoami().user == "admin"
 
 
+@pytest.mark.long
 def test_a_second_user_can_log_in_beside_a_valid_login(admin: Person, ana: Person, address: str) -> None:
     admin.ok("user", "add", "ben", "--password-stdin", stdin=PASSWORD)
     (row,) = ana.json("login", address, "--user", "ben", "--password-stdin", stdin=PASSWORD)

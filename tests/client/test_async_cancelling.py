@@ -32,6 +32,7 @@ async def cancelled_after(steps: int, coroutine: Coroutine[Any, Any, Any]) -> An
     return None if task.cancelled() else task.result()
 
 
+@pytest.mark.long_except("asyncio-0")
 @pytest.mark.slow
 @pytest.mark.parametrize("prefetch", [0, 100])
 def test_a_cancelled_receive_loses_no_message(with_client: Play, prefetch: int) -> None:

@@ -180,6 +180,7 @@ def test_answers_find_the_tasks_that_asked(run: Run, fake: FakeDaemon) -> None:
 # -- jobs, topics, the rest --------------------------------------------------------------------------------------------
 
 
+@pytest.mark.long_except("asyncio")
 @pytest.mark.slow
 def test_jobs_are_submitted_called_and_gathered(with_client: Play) -> None:
     async def play(client: AsyncClient, queue: str) -> None:

@@ -82,6 +82,7 @@ CHANGES = {
 }
 
 
+@pytest.mark.long_except("thread")
 @pytest.mark.parametrize("changer", CHANGES)
 def test_rows_may_be_changed_while_the_call_waits(own_daemon, changer):
     program = """

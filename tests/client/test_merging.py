@@ -72,8 +72,8 @@ def plan_jobs(random):
     return jobs[:100]
 
 
+@pytest.mark.long_except("1")
 @pytest.mark.slow
-@pytest.mark.long_except("0", "1")
 @pytest.mark.parametrize("seed", range(8))
 def test_merging_is_invisible_for_mixed_tasks_sizes_rights_and_refusals(guarded, seed):
     (admin, token), jobs = guarded, plan_jobs(Random(seed))

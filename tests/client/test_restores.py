@@ -79,7 +79,8 @@ def submit_others(client):
     finish(client)
 
 
-@pytest.mark.parametrize("is_forced", [False, pytest.param(True, marks=pytest.mark.long)])
+@pytest.mark.long
+@pytest.mark.parametrize("is_forced", [False, True])
 def test_lost_jobs_raise_and_earlier_jobs_give_their_results(site, is_forced):
     client = site.client
     kept, kept_array = client.submit("q", "kept"), client.submit_many("q", [1, 2])
@@ -118,6 +119,7 @@ def test_a_program_that_waits_for_kept_jobs_gets_them(site):
     assert [each.result() for each in completed] == [2]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("change", [submit_others, finish])
 def test_the_future_of_a_lost_job_fails_and_the_executor_goes_on(site, change):
     @penstock.task(queue="q")
@@ -140,6 +142,7 @@ def test_the_future_of_a_lost_job_fails_and_the_executor_goes_on(site, change):
         assert (kept.result(WAIT_S), new.result(WAIT_S)) == ({"text": "kept"}, {"text": "new"})
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("writes", [0, 30])
 def test_watches_and_mirrors_read_the_table_again(site, writes):
     site.table.put("kept", 1)
@@ -254,7 +257,8 @@ def test_handles_need_few_requests_after_a_restart_or_a_failover(nodes, source, 
         assert client.status()["counters"]["heard"] - before < 100
 
 
-@pytest.mark.parametrize("is_reversed", [False, pytest.param(True, marks=pytest.mark.long)])
+@pytest.mark.long
+@pytest.mark.parametrize("is_reversed", [False, True])
 def test_the_checks_of_kept_handles_vouch_for_no_lost_job(site, is_reversed):
     kept = open_handles(site.client, "job", 8)
     site.back_up()
@@ -268,6 +272,7 @@ def test_the_checks_of_kept_handles_vouch_for_no_lost_job(site, is_reversed):
                 job.result(WAIT_S)
 
 
+@pytest.mark.long
 def test_asyncio_handles_from_ids_notice_a_restore(site):
     async def main():
         async with penstock.connect_async(site.daemon.endpoint, retry_for=WAIT_S) as client:

@@ -401,6 +401,7 @@ def test_a_message_that_was_passed_over_but_kept_stays_leased_and_is_named(clien
     assert in_work.id not in caplog.text
 
 
+@pytest.mark.long
 def test_the_loop_outlasts_an_outage_only_without_a_limit(own_daemon, caplog):
     with (
         penstock.connect(own_daemon.endpoint, retry_for=None) as patient,

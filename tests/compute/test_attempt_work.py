@@ -74,6 +74,7 @@ def next_worker(desk):  # noqa: F811
     return desk.client.submit(desk.queue, {"way": "", "name": ""}, task="together").result(60)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("way", [long("fork"), long("spawn"), "forkserver"])
 def test_only_the_process_of_the_stopped_attempt_is_killed(desk, log, way):  # noqa: F811
     (job, pid), (neighbour, _) = start(desk, way, "stopped"), start(desk, way, "neighbour")

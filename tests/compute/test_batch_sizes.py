@@ -84,6 +84,7 @@ def simulate_seeds(jobs, **workload):
     return [simulate(seed, jobs, **workload) for seed in range(3)]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("fixed_s", "most_s"), [(0.02, 26), (0.06, 28), (0.5, 45), (5, 110)])
 @pytest.mark.slow
 def test_a_fixed_cost_is_shared_by_many_jobs(fixed_s, most_s):
@@ -92,6 +93,7 @@ def test_a_fixed_cost_is_shared_by_many_jobs(fixed_s, most_s):
         assert max(call.seconds for call in calls) < 2 * max(2, 4 * fixed_s)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("each_s", "load_s", "trials"), [(5, 0, 15), (5, 5, 15), (60, 0, 0)])
 @pytest.mark.slow
 def test_long_jobs_stay_single_apart_from_rare_trials(each_s, load_s, trials):
@@ -100,6 +102,7 @@ def test_long_jobs_stay_single_apart_from_rare_trials(each_s, load_s, trials):
     assert max(call.jobs for calls in runs for call in calls) <= 4
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_a_slow_first_call_does_not_keep_batches_small():
     assert all(calls[-1].end_s < 60 for calls in simulate_seeds(20_000, fixed_s=0.06, each_s=0.001, load_s=30))
@@ -111,6 +114,7 @@ def test_uneven_jobs_get_batches_that_keep_the_ranks_busy():
     assert median(3 / calls[-1].end_s for calls in runs) > 0.5  # Single jobs keep them busy for a quarter of the time.
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_a_wait_lengthens_calls_only_while_no_other_queue_has_work():
     def find_length_s(is_alone):
@@ -159,6 +163,7 @@ def test_waiting_clients_share_calls():
     assert all(len(calls) < 130 for calls in simulate_seeds(2_000, fixed_s=0.06, clients=40))
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_calls_that_run_out_of_memory_become_rare():
     for calls in simulate_seeds(50_000, fixed_s=0.06, fits=100):
@@ -166,6 +171,7 @@ def test_calls_that_run_out_of_memory_become_rare():
         assert median(call.jobs for call in calls) >= 50
 
 
+@pytest.mark.long_except("5")
 @pytest.mark.parametrize("fits", [5, 10, 100])
 @pytest.mark.slow
 def test_after_a_call_was_too_large_later_calls_try_at_most_twice_a_size_that_worked(fits):
@@ -175,6 +181,7 @@ def test_after_a_call_was_too_large_later_calls_try_at_most_twice_a_size_that_wo
         assert fits < max(call.jobs for call in calls[recovered:]) <= 2 * fits
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("fits", [5, 10, 100])
 @pytest.mark.slow
 def test_the_first_call_that_is_too_large_has_at_most_four_times_the_jobs_that_fit(fits):
@@ -182,11 +189,13 @@ def test_the_first_call_that_is_too_large_has_at_most_four_times_the_jobs_that_f
         assert next(call.jobs for call in calls if call.has_failed) <= 4 * fits
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_random_failures_do_not_lower_a_proven_size():
     assert all(calls[-1].end_s < 280 for calls in simulate_seeds(200_000, fixed_s=0.06, each_s=0.001, flaky=0.05))
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_calls_stay_well_below_the_time_limit():
     for calls in simulate_seeds(5_000, fixed_s=0.5, each_s=0.01, limit_s=4):

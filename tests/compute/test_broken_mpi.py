@@ -102,7 +102,7 @@ def test_ranks_that_are_not_one_world_never_become_ready(ranks: tuple[int, ...],
         world.end()
 
 
-@pytest.mark.long_except("alone", "cannot")
+@pytest.mark.long_except("alone")
 def test_pool_start_refuses(kind: str, launcher: str, daemon: PrivateDaemon, tmp_path: Path) -> None:
     words = ["pool", "start", "--tasks", "sample_tasks", "--launcher", launcher, "--state-dir", str(tmp_path)]
     done = subprocess.run(

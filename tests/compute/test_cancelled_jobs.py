@@ -94,6 +94,7 @@ def test_a_batch_call_all_of_whose_jobs_are_cancelled_is_killed(start: Start, tm
     assert calls.read_text() == "2\n"
 
 
+@pytest.mark.long
 def test_all_ranks_of_a_collective_job_see_its_cancellation(start: Start, tmp_path: Path) -> None:
     began = tmp_path / "began"
     run = start([("obey_together", {"began": str(began)}), *SQUARES], **REPORTING)

@@ -157,6 +157,7 @@ HOOK = """
 """
 
 
+@pytest.mark.long_except("worker-bare")
 @pytest.mark.slow
 @pytest.mark.parametrize("hook", ["", pytest.param(HOOK, marks=pytest.mark.long)], ids=["bare", "hook"])
 @pytest.mark.parametrize("kinds", [KINDS, pytest.param(MPI_KINDS, marks=pytest.mark.mpi)], ids=["worker", "mpi"])
@@ -182,6 +183,7 @@ CALLS = """
 """
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_the_calls_of_an_executor_free_their_variables(desk):  # noqa: F811
     command = [sys.executable, desk.write("script.py", MODEL + CALLS)]

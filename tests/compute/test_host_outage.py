@@ -40,7 +40,7 @@ main()
 """
 
 
-@pytest.mark.long_except("the host returns")
+@pytest.mark.long
 @pytest.mark.parametrize("case", ["the host returns", "the host stays away", "the tasks are broken"])
 def test_a_pool_waits_only_for_an_unreachable_host(tmp_path, case):
     (tmp_path / "sizes.py").write_text(TASKS)

@@ -39,6 +39,7 @@ def test_a_load_that_fails_on_one_rank_does_not_count_as_slow(start):
     assert "no weights" in run.errors[0]
 
 
+@pytest.mark.long
 def test_workers_start_with_the_first_job_that_needs_one(spawn, client):
     client.create_queue("model")
     pool = psutil.Process(spawn(allow=("*",), **POOL).pid)

@@ -262,6 +262,7 @@ def test_forecasts_run_with_and_without_mpi(start: Any, mpi: bool) -> None:
     assert any(state.processes.get("launcher") for state in run.states) == mpi
 
 
+@pytest.mark.long
 def test_the_examples_of_the_manual_work(client: Any, daemon: Any, tmp_path: Path) -> None:
     """`tests/manual` follows the recipes, but gives the task `look_up` only one job."""
     write_recipe("lookup.py", tmp_path)

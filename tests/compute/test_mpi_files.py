@@ -139,9 +139,7 @@ def test_a_pool_that_is_ready_has_nothing_that_could_be_left(spawn: Spawn) -> No
 
 @pytest.mark.long
 @pytest.mark.mpi
-@pytest.mark.parametrize(
-    "victim", ["rank", *(pytest.param(other, marks=pytest.mark.slow) for other in ("launcher", "supervisor"))]
-)
+@pytest.mark.parametrize("victim", ["rank", "launcher", "supervisor"])
 def test_a_killed_world_leaves_no_segment(
     client: Client, spawn: Spawn, tmp_path: Path, victim: str, eventually: Eventually
 ) -> None:
@@ -161,6 +159,7 @@ def test_a_killed_world_leaves_no_segment(
     assert [name for name in files if Path(name).exists()] == []
 
 
+@pytest.mark.long
 @pytest.mark.mpi
 def test_a_pool_that_is_stopped_as_it_starts_ends_in_order(spawn: Spawn, eventually: Eventually) -> None:
     pool = spawn()

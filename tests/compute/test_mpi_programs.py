@@ -66,6 +66,7 @@ def test_concurrent_jobs_of_mixed_sizes_give_the_answers_of_mpiexec(client, shel
     assert mpi.in_pool(client, runs) == mpi.under_mpiexec(shell, MPIEXEC, runs)
 
 
+@pytest.mark.long
 def test_programs_that_leave_nothing_behind_run_in_the_same_processes(fresh):
     assert len({call(fresh, "run", name=name, x=1)[1] for name in [*mpi.CLEAN] * 2}) == 1
 
@@ -79,6 +80,7 @@ def test_what_a_job_leaves_behind_does_not_reach_the_next_job(client, shell, nam
     assert first_pid != second_pid
 
 
+@pytest.mark.long
 def test_files_that_a_job_leaves_open_are_complete_when_it_is_done(client, home):
     for x in (1, 2):
         assert call(client, "run", name="open_files", x=x)[0] is False
@@ -124,7 +126,7 @@ def files_in(directory):
     return {file.name: file.read_text() for file in directory.glob("out*")}
 
 
-@pytest.mark.long_except("exit handler")
+@pytest.mark.long
 @pytest.mark.parametrize("habit", HABITS)
 def test_a_job_ends_like_a_program(client, tmp_path, habit):
     subprocess.check_call([MPIEXEC, "-n", "2", sys.executable, "script.py"], cwd=with_script(tmp_path, HABITS[habit]))
@@ -152,6 +154,7 @@ def test_windows_do_not_pile_up(fresh, tmp_path):
     assert len(pids("MPI.Win.Allocate_shared(8, comm=MPI.COMM_WORLD)")) == 2
 
 
+@pytest.mark.long_except("MPI.COMM_WORLD.Abort(3)")
 @pytest.mark.parametrize("abort", ["MPI.COMM_WORLD.Abort(3)", "__import__('programs').solver().give_up()"])
 def test_nothing_runs_after_an_abort(client, tmp_path, abort):
     with pytest.raises(penstock.JobFailed):
@@ -166,6 +169,7 @@ def test_a_batch_has_its_own_world_and_leaves_no_message_for_the_next_batch(clie
     assert [call(client, "run_batch", name="compiled_first_answer", x=x) for x in (1, 2)] == [10, 20]
 
 
+@pytest.mark.long
 def test_a_compiled_broadcast_of_a_failed_job_does_not_reach_the_next_job(client):
     with pytest.raises(penstock.JobFailed, match="before the broadcast"):
         call(client, "announce", x=-1)
@@ -179,6 +183,7 @@ def test_a_plain_job_has_a_world_of_one_rank_even_after_another_job_has_finalize
     assert jobs.results(120) == [*range(6)]
 
 
+@pytest.mark.long
 def test_a_message_that_a_plain_job_sends_to_itself_does_not_reach_the_next_job(client):
     jobs = client.submit_many("programs", [{"name": "message_to_itself", "x": x} for x in range(6)], task="plain")
     assert jobs.results(120) == [*range(6)]

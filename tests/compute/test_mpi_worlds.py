@@ -86,6 +86,7 @@ def test_without_smaller_worlds_only_jobs_that_use_comm_world_fail(pool, script,
             assert words in run.outcomes[index][1]["message"]
 
 
+@pytest.mark.long
 def test_a_rank_that_was_read_at_import_fails_smaller_jobs_in_a_shared_world(pool):
     run = pool([("3", {}), ("2", {})], launcher=FIXED, env={"READ_RANK_AT_IMPORT": "1"}).finish()
     assert run.outcomes[0][1]["size"] == 3

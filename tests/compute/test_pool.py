@@ -233,6 +233,7 @@ def test_jobs_get_what_they_need(client: Client, spawn: Spawn) -> None:
     assert [reason.code for reason in too_many.explain()] == ["no_room"]
 
 
+@pytest.mark.long
 def test_a_cancelled_job_takes_no_results_of_others_with_it(
     client: Client, spawn: Spawn, tmp_path: Path, eventually: Eventually
 ) -> None:

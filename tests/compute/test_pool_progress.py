@@ -146,6 +146,7 @@ def test_reports_are_merged_while_one_is_unanswered_and_sent_before_the_result(c
     source.close()
 
 
+@pytest.mark.long
 def test_a_job_that_reports_progress_does_not_notice_that_the_daemon_is_away(
     spawn: Spawn, eventually: Eventually
 ) -> None:
@@ -166,6 +167,7 @@ def test_a_job_that_reports_progress_does_not_notice_that_the_daemon_is_away(
         pool.stop()  # before its broker is gone
 
 
+@pytest.mark.long
 def test_a_job_beyond_its_time_limit_fails_and_is_tried_again(
     client: Client, spawn: Spawn, eventually: Eventually
 ) -> None:

@@ -28,6 +28,7 @@ def sender(tmp_path: Path, frames: list[Frame]) -> ReportSender:
 class TestThroughRanks:
     pytestmark = pytest.mark.mpi
 
+    @pytest.mark.long
     def test_the_reports_of_each_job_are_gathered_and_arrive_before_its_result(self, start: Start) -> None:
         jobs = [("count", {"steps": 500})]
         jobs += [("count_together", {"n": n}) for n in range(10)]  # in calls for several jobs
@@ -56,6 +57,7 @@ class TestThroughRanks:
         (tmp_path / "release").touch()
         run.finish()
 
+    @pytest.mark.long
     @pytest.mark.slow
     def test_the_reporting_rank_need_not_be_rank_0_of_the_world(self, start: Start) -> None:
         run = start([("report_in_pair", {"steps": 300})], ranks=3, queue="pair", tasks="reporting_tasks").finish()

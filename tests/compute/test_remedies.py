@@ -30,6 +30,7 @@ def start_beside_a_long_job(trouble, bad, **parts):
     return run
 
 
+@pytest.mark.long_except("1-plain")
 @pytest.mark.parametrize("kind", ["plain", "async", "collective"])
 @pytest.mark.parametrize("ranks", [1, 2, 8])
 def test_bad_inputs_that_good_jobs_have_followed_cost_no_new_process(kind, ranks):
@@ -196,6 +197,7 @@ class BreaksAndReturnsErrors(Program):
         return [RuntimeError("the device is lost") if self.is_broken else 2 * job for job in jobs]
 
 
+@pytest.mark.long_except("1")
 @pytest.mark.parametrize("ranks", [1, 2, 4])
 def test_shared_last_attempts_do_not_use_up_the_new_processes(ranks):
     bad = [*range(100, 600, 100)]

@@ -146,6 +146,7 @@ def test_children_commands_and_crashed_jobs_are_measured(site: Site) -> None:
     assert job.describe().runs[0].memory_bytes == pytest.approx(peak, rel=0.05)
 
 
+@pytest.mark.long_except("together")
 @pytest.mark.parametrize("task", ["together", "waiting"])
 def test_jobs_that_share_a_process_are_marked(site: Site, task: str) -> None:
     jobs = site.client.submit_many("work", [{}] * 60, task=task)

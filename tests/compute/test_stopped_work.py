@@ -118,6 +118,7 @@ def is_gone(process):
         return True
 
 
+@pytest.mark.long
 def test_a_stopped_coroutine_loses_its_subprocesses_and_only_a_thread_costs_the_worker(desk, pool):  # noqa: F811
     neighbour = submit(desk, "start", what="neighbour")
     jobs = {what: submit(desk, "start", what=what) for what in ("asyncio", "in_thread", "session")}
@@ -256,7 +257,8 @@ CTRL_C = """
 """
 
 
-@pytest.mark.parametrize("when", ["earlier", "last", pytest.param("without with", marks=pytest.mark.long)])
+@pytest.mark.long
+@pytest.mark.parametrize("when", ["earlier", "last", "without with"])
 def test_a_caught_ctrl_c_stops_no_later_call_and_a_wait_for_calls_is_announced(desk, when):  # noqa: F811
     command, pipe = [sys.executable, desk.write("script.py", CTRL_C), when], subprocess.PIPE
     with subprocess.Popen(command, cwd=desk.directory, stdout=pipe, stderr=pipe, text=True, process_group=0) as script:

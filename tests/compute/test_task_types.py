@@ -50,6 +50,7 @@ async def wrong_async(client: AsyncClient) -> None:
 """
 
 
+@pytest.mark.long
 def test_wrong_arguments_of_tasks_are_found_before_they_are_sent(tmp_path: Path) -> None:
     (tmp_path / "program.py").write_text(PROGRAM)
     checked = subprocess.run(

@@ -186,7 +186,8 @@ STUDY_RUN = """
 """
 
 
-@pytest.mark.parametrize("place", [pytest.param("module", marks=pytest.mark.long), "script"])
+@pytest.mark.long
+@pytest.mark.parametrize("place", ["module", "script"])
 def test_the_code_and_the_inputs_of_hooks_count_for_reuse(desk, place):
     def run(tasks):
         desk.write("lab.py", tasks)
@@ -226,6 +227,7 @@ def test_a_study_gets_new_workers_when_an_input_of_a_started_hook_changes(desk):
     assert desk.python(STUDY + program).stdout.split() == ["10", "15"]
 
 
+@pytest.mark.long
 def test_a_rate_limits_the_calls_and_retries_of_its_queue_and_no_others(desk):
     done = desk.python("""
         import json, time, penstock
@@ -283,7 +285,8 @@ def test_cancelled_calls_do_not_keep_their_turns_in_a_study(desk):
     assert "-3" in desk.penstock("study", "results", "study").stdout
 
 
-@pytest.mark.parametrize("directory", [None, pytest.param("study", marks=pytest.mark.long)])
+@pytest.mark.long
+@pytest.mark.parametrize("directory", [None, "study"])
 def test_the_results_of_futures_are_validated(desk, directory):
     done = desk.python(f"""
         import functools, penstock

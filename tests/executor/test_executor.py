@@ -92,6 +92,7 @@ def executor(broker: Broker, client: penstock.Client) -> Iterator[Executor]:
         yield made
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_calls_return_what_the_function_returns(executor: Executor) -> None:
     assert executor.submit(pow, 2, 8).result(LIMIT_S) == 256

@@ -96,6 +96,7 @@ def test_a_setting_fails_calls_only_if_it_changes_numbers(desk):
     assert call(desk, "model.one", "import numpy; numpy.set_printoptions(precision=2)")[0] == ["1"]
 
 
+@pytest.mark.long
 def test_another_version_of_a_module_fails_every_call_for_good(desk):
     start_pool(desk, "model", RATES)
     desk.write("mine/late.py", "RATE = 2")
@@ -140,6 +141,7 @@ OWN_SETTINGS = """
 """
 
 
+@pytest.mark.long
 def test_the_pool_s_own_paths_variables_and_state_are_normal(desk):
     start_pool(desk, "model", {"model.py": OWN_SETTINGS})
     edited = OWN_SETTINGS.replace("100 * THREADS", "(100*THREADS)  # rows") + "    if __name__ == '__main__': count()"
@@ -189,7 +191,7 @@ FILES = {
 }
 
 
-@pytest.mark.long_except("pickled")
+@pytest.mark.long
 @pytest.mark.parametrize(("allowed", "options"), [("model", ""), ("*", "pickled=True")], ids=["by name", "pickled"])
 def test_a_relative_path_must_not_be_another_file_in_the_program_s_directory(desk, allowed, options):
     start_pool(desk, allowed, FILES)
@@ -226,6 +228,7 @@ def set_price(desk, price):
         database.executescript(f"drop table if exists prices; create table prices as select {price}")
 
 
+@pytest.mark.long
 def test_a_worker_that_has_read_a_database_serves_no_other_program(desk):
     desk.write("mine/model.py", CACHING)
     desk.pool("--allow=*", "--no-mpi")

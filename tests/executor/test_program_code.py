@@ -437,7 +437,7 @@ for state in (False, True):
 """
 
 
-@pytest.mark.long_except("client")
+@pytest.mark.long
 @pytest.mark.parametrize("old", ["client", "pool", "daemon"])
 def test_programs_work_if_one_side_is_of_the_last_release(desk, old):
     release = unpack_release(desk.directory / "release", LAST)
@@ -470,6 +470,7 @@ def test_a_call_with_bytecode_names_its_python_before_any_pool_is_known(desk):
     assert [job.result(60) for job in jobs] == [3, 4]
 
 
+@pytest.mark.long
 def test_a_call_with_a_list_as_its_argument_sees_the_latest_state_of_a_module(desk):
     desk.write("settings.py", "RATE = 1\ndef scale(values): return RATE * sum(values)")
     done = desk.python("""

@@ -104,6 +104,7 @@ def test_a_table_without_any_cell_has_a_warning():
     assert read_table([1], [2])[1].warning.startswith("2 of the finished rows gave no cell for their result.")
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_the_commands_lead_to_every_number_and_every_failure_of_a_study(desk):
     desk.python("""
@@ -129,6 +130,7 @@ def test_the_commands_lead_to_every_number_and_every_failure_of_a_study(desk):
         assert ("--status dead" in listed.stderr) == has_hint
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_the_command_counts_the_rows_whose_parameters_have_no_cell(desk):
     desk.python("""

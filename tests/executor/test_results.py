@@ -61,6 +61,7 @@ def run_notebook(desk, text):
     return desk.run(sys.executable, "-c", textwrap.dedent(text))
 
 
+@pytest.mark.long
 def test_the_table_has_the_calls_of_the_latest_run_and_warns_of_later_changes(desk, caplog):
     run_sweep(desk)
     desk.write("offset.txt", "2")
@@ -132,6 +133,7 @@ def test_a_large_input_counts_as_changed_by_its_size_and_time(desk, options):
     assert read(desk) == (rows, [])
 
 
+@pytest.mark.long
 def test_objects_of_the_program_become_columns_without_importing_it(desk):
     desk.write(
         "shapes.py",
@@ -251,6 +253,7 @@ def test_a_result_that_cannot_be_loaded_spoils_only_its_row(desk):
     assert read(desk)[1][0].startswith("in 1 of 2 rows, the result cannot be loaded")
 
 
+@pytest.mark.long
 def test_a_script_gets_a_row_for_each_result_and_can_read_its_own_table(desk):
     done = desk.python("""
         import os, penstock
@@ -348,6 +351,7 @@ def test_the_functions_of_earlier_runs_are_found_by_name(desk):
     assert pick(read(desk)[0], "x", "status") == [(1, "expired")]
 
 
+@pytest.mark.long
 def test_rows_show_what_tells_their_arguments_apart(desk):
     desk.python("""
         import argparse, collections, numpy, pandas, penstock
@@ -486,6 +490,7 @@ def test_the_items_of_commands_become_numbers_only_if_that_loses_nothing(desk):
     assert (pick(rows, "item1", "item2"), warnings) == ([(1, "007"), (1, "007"), (0.5, "007")], [])
 
 
+@pytest.mark.long
 def test_the_table_of_commands_has_the_columns_of_their_file(desk):
     desk.write("points.csv", "name,command\nb,x\na,y\n")
     run = "job", "run", "--local", "--resume", "study", "--from", "points.csv", "--", "echo", "{name}{command}"
@@ -533,6 +538,7 @@ def test_a_study_that_ends_while_it_is_read_gives_its_final_table(desk, monkeypa
     assert pick(rows, "result", "status") == [(5, "done")]
 
 
+@pytest.mark.long
 def test_only_the_function_needs_pandas(desk):
     desk.python("import penstock\npenstock.Executor.local('study', max_workers=1).submit(abs, -3)")
     desk.write("hidden/pandas.py", "raise ImportError('it is hidden')")

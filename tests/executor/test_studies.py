@@ -198,7 +198,7 @@ def report(function):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("edits", [4, pytest.param(100, marks=pytest.mark.long)])
+@pytest.mark.parametrize("edits", [4, 100])
 def test_a_study_that_is_edited_at_random_gets_the_results_of_a_plain_run(desk, edits):
     program, is_first = SmallProgram(Random(edits)), True
     for _ in range(edits):
@@ -441,6 +441,7 @@ def test_other_calls_survive_an_interrupted_map_and_sys_exit(desk):
     assert desk.python(GOES_ON).stdout.strip() == "[False, None, None, None, None]"
 
 
+@pytest.mark.long
 def test_an_iterator_may_change_the_argument_that_it_has_yielded(desk):
     done = desk.python("""
         import penstock

@@ -130,7 +130,8 @@ def test_a_study_of_a_release_before_small_studies_shrinks(desk):
     assert occupied_bytes(desk.directory / "study") < SMALL_BYTES
 
 
-@pytest.mark.parametrize("calls", [3, pytest.param(1_000, marks=pytest.mark.long)])
+@pytest.mark.long
+@pytest.mark.parametrize("calls", [3, 1_000])
 def test_a_small_study_can_be_read_and_pruned_on_a_full_disk(desk, calls):
     with small_disk(desk.directory / "disk", 600 << 20) as disk:
         run_study(desk, "disk/study", calls=calls, count=1_000)

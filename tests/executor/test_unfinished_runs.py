@@ -51,6 +51,7 @@ def run(desk, ending="end", name="study.py"):
     return desk.run(sys.executable, desk.write(name, SCRIPT), ending, code=EXIT_CODES.get(ending, 0))
 
 
+@pytest.mark.long
 def test_each_interruption_keeps_the_results_until_a_run_finishes(desk):
     endings = ["SIGKILL", "SIGTERM", "SIGINT", "caught SIGINT", "handled SIGTERM", "exception"]
     (kept,) = {run(desk, ending).stdout for ending in endings}
@@ -66,6 +67,7 @@ def test_a_run_that_catches_a_failure_or_calls_exit_has_finished(desk):
     assert len({run(desk, ending).stdout for ending in ("caught failure", "exit", "end")}) == 3
 
 
+@pytest.mark.long
 def test_another_script_neither_continues_nor_finishes_a_run_and_a_repeated_call_runs_again(desk):
     interrupted = run(desk, "exception").stdout.strip()
     of_other = run(desk, name="other.py").stdout.strip()
@@ -91,6 +93,7 @@ for _ in range(2):
     assert len({*desk.python(script).stdout.split()}) == 2
 
 
+@pytest.mark.long
 def test_a_cell_of_ipython_is_a_run(desk):
     pytest.importorskip("IPython")
     script = f"""
@@ -110,6 +113,7 @@ print(tokens[1] == tokens[0], tokens[2] == tokens[0])
     assert printed.splitlines()[-1] == "True False"
 
 
+@pytest.mark.long
 def test_an_unchecked_checkpoint_serves_only_an_interrupted_run(desk):
     script = f"""{SAMPLE}
 def train():

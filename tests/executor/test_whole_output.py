@@ -124,6 +124,7 @@ TABLES = {
 }
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("pool", "table"),
     [
@@ -211,6 +212,7 @@ PRINTING = """
 """
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_all_printed_lines_arrive_once_from_a_shared_pool(desk):
     desk.pool("--allow=*", "--no-mpi")

@@ -161,6 +161,7 @@ def said_which(daemon: PrivateDaemon, index: int, why: str = "the checksum does 
     assert re.fullmatch(rf"error: .*log entry {index} is corrupt: {why}", line), line
 
 
+@pytest.mark.long
 def test_rule_24_an_entry_that_one_of_three_finds_damaged_at_its_start_is_fetched_from_the_others(short: Path) -> None:
     with Cluster(short) as cluster:
         index = publish(cluster)
@@ -172,6 +173,7 @@ def test_rule_24_an_entry_that_one_of_three_finds_damaged_at_its_start_is_fetche
         assert cluster.primary() == VICTIM
 
 
+@pytest.mark.long
 def test_rule_24_an_entry_that_one_of_three_finds_damaged_later_is_never_served_and_fetched_from_the_others(
     short: Path,
 ) -> None:

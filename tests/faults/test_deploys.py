@@ -169,7 +169,8 @@ def test_one_command_gives_three_hosts_new_code_under_load(site):
     site.check_deploy(site.start_restart())
 
 
-@pytest.mark.parametrize("step", ["job", pytest.param("import", marks=pytest.mark.long)])
+@pytest.mark.long
+@pytest.mark.parametrize("step", ["job", "import"])
 def test_the_deploy_goes_on_if_the_primary_dies_while_the_second_pool_is_held_up(site, step):
     held = site.second.home / "held"
     (site.second.home / f"hold-{step}").touch()

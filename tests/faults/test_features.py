@@ -692,6 +692,7 @@ def a_table_is_followed_and_its_lock_is_kept(client: Client) -> Telling:
 # -- how they end -----------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.long_except("jobs_go_only_where_there_is_room")
 @pytest.mark.parametrize("told", STORIES, ids=lambda told: told.__name__)
 def test_it_holds_at_the_next_primary(told: Story, failed_over: Stage) -> None:
     failed_over.end(told)

@@ -39,6 +39,7 @@ def client(cluster: Cluster) -> Iterator[penstock.Client]:
         yield client
 
 
+@pytest.mark.long
 def test_rule_10_running_consumers_keep_their_leases_over_a_fail_over_and_settle_at_the_new_primary(
     cluster: Cluster, client: penstock.Client
 ) -> None:
@@ -107,6 +108,7 @@ def test_waiting_requests_are_asked_again_at_the_new_primary(cluster: Cluster, c
         found.ack().wait()
 
 
+@pytest.mark.long
 def test_rule_31_what_is_asked_again_after_a_fail_over_is_answered_again_and_not_done_twice(
     cluster: Cluster, client: penstock.Client
 ) -> None:

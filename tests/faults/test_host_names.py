@@ -51,6 +51,7 @@ def name_server(tmp_path: Path) -> Iterator[socket.socket]:
         yield server
 
 
+@pytest.mark.long_except("client")
 @pytest.mark.slow
 @pytest.mark.parametrize("program", [NODES, CLIENT], ids=["nodes", "client"])
 def test_a_lookup_that_takes_long_delays_no_other_connection(

@@ -54,6 +54,7 @@ def test_the_tour_of_the_docs_works_on_three_machines(hosts: Hosts) -> None:
         assert len(two.ok(f"{submit} --timeout 60s").split(",")) == 3, "now only the third machine runs jobs"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("system", "version"),
     [pytest.param(system, 4, marks=pytest.mark.long) for system in ("debian", "fedora")] + [("debian", 6)],

@@ -71,6 +71,7 @@ def lag(cluster: Cluster, node: int) -> int:
     return found
 
 
+@pytest.mark.long
 def test_rule_14_a_replica_that_was_cut_off_for_long_catches_up_while_the_load_goes_on(short: Path) -> None:
     with RoadWorks(short) as works, works.cluster() as cluster:
         cluster.whole()

@@ -19,7 +19,7 @@ def type_command(endpoint, *words, stdin=b""):
     return done.returncode, done.stdout, done.stderr.decode()
 
 
-@pytest.mark.long_except("keys")
+@pytest.mark.long
 @pytest.mark.parametrize("curve", [True, False], ids=["keys", "plain"])
 def test_the_steps_of_the_warning_give_a_cluster_that_survives_a_failover(curve):
     cluster = PrivateCluster(3, curve=curve)

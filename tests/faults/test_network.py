@@ -166,6 +166,7 @@ def up_to(mib):
     return [size for size in (10, 5_000, 300_000, MIB, 4 * MIB, 12 * MIB, 30 * MIB, 60 * MIB) if size <= mib * MIB]
 
 
+@pytest.mark.long
 def test_rule_41_a_large_message_on_slow_links_causes_no_election_and_crosses_them_once(links, stack):
     lab = Lab(links, stack)
     lab.join()

@@ -70,7 +70,7 @@ def test_rule_5_a_bridge_partition_does_not_churn_terms(
     no_violations(far_workers, f"{middle} is the bridge")
 
 
-@pytest.mark.long_except("namespaces")
+@pytest.mark.long
 def test_rule_5_a_replica_that_hears_nobody_but_is_heard_disturbs_nobody(
     cluster: Cluster, far_workers: Workers[Cluster], works: Works
 ) -> None:

@@ -38,7 +38,7 @@ def voters(cluster: PrivateCluster) -> set[int]:
         return {member.node for member in client.cluster().members if member.voter}
 
 
-@pytest.mark.long_except("with keys")
+@pytest.mark.long
 def test_rule_7_a_node_that_lost_its_disk_is_refused_and_joins_under_a_new_id(cluster: PrivateCluster) -> None:
     """What is acknowledged is on two disks; one of these is lost, and the node of the other is away for a while.
 
@@ -78,6 +78,7 @@ def test_rule_7_a_node_that_lost_its_disk_is_refused_and_joins_under_a_new_id(cl
     assert bodies(cluster) == [b"acknowledged", b"more"]
 
 
+@pytest.mark.long
 def test_rule_7_a_new_cluster_begins_when_all_its_nodes_have_met() -> None:
     """Two of three empty disks: nothing tells a new cluster from one whose third disk has everything."""
     with PrivateCluster(3) as whole:
@@ -102,9 +103,8 @@ def test_rule_7_a_new_cluster_begins_when_all_its_nodes_have_met() -> None:
             assert client.describe("begun").ready == 0
 
 
-@pytest.mark.parametrize(
-    "all_restart", [pytest.param(False, marks=pytest.mark.long), True], ids=["the others run on", "all are restarted"]
-)
+@pytest.mark.long
+@pytest.mark.parametrize("all_restart", [False, True], ids=["the others run on", "all are restarted"])
 def test_rule_7_a_node_with_an_older_copy_of_its_data_stops(all_restart: bool) -> None:
     """What is acknowledged after the copy is on two disks. One of these is set back, and the other replica was away."""
     with PrivateCluster(3) as cluster:
@@ -164,6 +164,7 @@ def test_rule_7_a_node_with_the_data_of_another_one_stops() -> None:
         assert f"knows node {mixed_up} on another disk" in cluster.nodes[mixed_up].log.read_text()
 
 
+@pytest.mark.long
 def test_rule_19_three_nodes_with_keys_elect_publish_and_go_on_without_their_primary() -> None:
     with PrivateCluster(3, curve=True) as cluster:
         with penstock.connect(cluster.endpoints, retry_for=60) as client:
@@ -177,6 +178,7 @@ def test_rule_19_three_nodes_with_keys_elect_publish_and_go_on_without_their_pri
         assert bodies(cluster) == [b"one", b"two"]
 
 
+@pytest.mark.long
 def test_rule_19_a_node_whose_key_is_not_the_one_that_the_others_list_does_not_start() -> None:
     with PrivateCluster(3, curve=True) as cluster:
         victim = cluster.nodes[2]

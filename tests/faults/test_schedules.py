@@ -21,6 +21,7 @@ KILLS = 3
 JOBS_MIN = 6
 
 
+@pytest.mark.long
 def test_due_times_and_events_are_exact_through_fail_overs(short: Path) -> None:
     with Cluster(short) as cluster, penstock.connect(cluster.endpoint, retry_for=LIMIT_S) as client:
         client.create_queue("ticks", max_failures=None)

@@ -41,6 +41,7 @@ def test_nodes_with_slow_disks_fail_over_and_keep_leases(tmp_path, flush_ms, ele
         delay.unlink()
 
 
+@pytest.mark.long
 def test_a_new_key_and_a_large_first_request_work_while_the_primary_flushes(tmp_path):
     def keep_busy():
         with penstock.connect(token=first) as other:
@@ -81,6 +82,7 @@ def slow_cluster(short: Path) -> Iterator[SlowCluster]:
         yield cluster
 
 
+@pytest.mark.long
 def test_a_flush_that_fails_in_the_background_stops_the_primary_and_loses_nothing(slow_cluster: SlowCluster) -> None:
     with Senders(slow_cluster) as senders:
         senders.await_progress()
@@ -97,6 +99,7 @@ def test_a_flush_that_fails_in_the_background_stops_the_primary_and_loses_nothin
     senders.check_stored()
 
 
+@pytest.mark.long
 def test_sigterm_during_a_flush_in_the_background_stops_the_primary_cleanly(slow_cluster: SlowCluster) -> None:
     with Senders(slow_cluster) as senders:
         senders.await_progress()
@@ -116,6 +119,7 @@ def test_sigterm_during_a_flush_in_the_background_stops_the_primary_cleanly(slow
     senders.check_stored()
 
 
+@pytest.mark.long
 def test_only_the_primary_flushes_in_the_background_and_never_for_a_single_sender(slow_cluster: SlowCluster) -> None:
     with Senders(slow_cluster, count=1) as sender:
         sender.await_progress()

@@ -52,6 +52,7 @@ def nobody_is_paid_twice_and_who_was_not_is_named():
 """
 
 
+@pytest.mark.long
 def test_side_effects_happen_as_often_as_the_page_says(tmp_path, monkeypatch):
     write_files("jobs/side-effects.md", tmp_path)
     write_recipe("payouts.py", tmp_path)
@@ -79,6 +80,7 @@ def test_a_step_that_was_done_is_not_repeated(tmp_path, monkeypatch):
         assert (job.status(), mails) == ("done", ["ana", "office", "office"])
 
 
+@pytest.mark.long
 def test_an_idempotency_key_fixes_the_simulated_shop(tmp_path):
     (shop,) = write_files("messaging/simulating.md", tmp_path)
     fixed = shop.read_text().replace("booked = []", "booked = {}").replace("sorted(booked)", "sorted(booked.values())")

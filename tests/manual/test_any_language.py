@@ -20,6 +20,7 @@ def test_a_reader_can_follow_the_page_with_the_client(tmp_path):
         reader.follow("messaging/any-language.md")
 
 
+@pytest.mark.long
 def test_the_primary_dies_before_its_reply_to_each_request_is_read(tmp_path):
     path = write_recipe("tiny_client.py", tmp_path)
     doomed, killed = {"append", "pull", "ack"}, []
@@ -72,6 +73,7 @@ def test_requests_after_ctrl_c_get_their_own_replies(tmp_path, monkeypatch):
         client.disconnect()
 
 
+@pytest.mark.long
 def test_a_token_logs_in(tmp_path):
     path = write_recipe("tiny_client.py", tmp_path)
     with PrivateDaemon("[security]\nauth = true\n") as daemon:

@@ -108,6 +108,7 @@ def test_the_code_has_each_name_that_the_last_manual_shows(names):
     assert not deliberate - breaks, "These entries of BROKEN_NAMES are not needed."
 
 
+@pytest.mark.long_except("python Client.submit(priority=)")
 @pytest.mark.parametrize(
     "name",
     [
@@ -162,6 +163,7 @@ def test_each_deliberate_break_quotes_its_upgrade_step(release):
         assert (release.path / "penstock" / entry.page).read_text().count(entry.before) == 1
 
 
+@pytest.mark.long
 def test_mypy_finds_each_import_of_the_last_manual_and_of_this_one(release, tmp_path):
     manuals = read_manual(release.path / "penstock") + read_manual(ROOT)
     imports = re.findall(r"\bfrom (penstock[\w.]*) import (\w+(?:, \w+)*)", manuals)

@@ -131,6 +131,7 @@ def pass_as_result(broker, client, value, annotation, typed=None):
         return REFUSED
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("send", [pass_as_argument, pass_as_result])
 def test_values_arrive_in_tasks_as_promised(broker, client, send):
     def judge(value):
@@ -158,6 +159,7 @@ def test_events_arrive_as_promised(client):
         check_column("Event", judge)
 
 
+@pytest.mark.long
 def test_values_cross_an_executor_as_promised():
     def judge(value):
         arrived = executor.submit(lambda argument: argument, value).result(WAIT_S)
@@ -167,6 +169,7 @@ def test_values_cross_an_executor_as_promised():
         check_column("Executor", judge)
 
 
+@pytest.mark.long
 def test_results_arrive_over_http_as_promised(broker, client):
     def judge(value):
         job = run_returning_job(broker, client, value, type(value))

@@ -27,14 +27,14 @@ def test_a_daemon_starts_after_a_power_cut_with_all_that_it_confirmed(folder: Pa
     assert [*record_one(folder, seed=1, rounds=60).failures(images=6, seed=1)] == []
 
 
-@pytest.mark.long_except("all nodes")
+@pytest.mark.long
 @pytest.mark.slow
 @pytest.mark.parametrize("alone", [False, True], ids=["all nodes", "one node"])
 def test_a_cluster_goes_on_after_a_power_cut_with_all_that_it_confirmed(folder: Path, alone: bool) -> None:
     assert [*record_three(folder, seed=1, rounds=60).failures(images=3, seed=1, alone=alone)] == []
 
 
-@pytest.mark.long_except("all nodes")
+@pytest.mark.long
 @pytest.mark.slow
 @pytest.mark.parametrize("alone", [False, True], ids=["all nodes", "one node"])
 def test_a_power_cut_during_flushes_in_the_background_loses_nothing_confirmed(folder: Path, alone: bool) -> None:

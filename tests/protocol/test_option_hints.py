@@ -466,6 +466,7 @@ def test_the_error_of_a_property_is_not_hidden():
         _ = Broken.__new__(Broken).results
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_a_correct_program_does_not_load_the_table():
     script = """if True:

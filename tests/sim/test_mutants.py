@@ -47,6 +47,7 @@ FOUND_SOON = (
 )
 
 
+@pytest.mark.long_except("an append is acknowledged before it is on disk")
 @pytest.mark.parametrize(  # these test the simulation and not the product, so a sample is enough for each commit
     "name", [pytest.param(name, marks=[pytest.mark.long] if at % 8 else []) for at, name in enumerate(FOUND_SOON)]
 )

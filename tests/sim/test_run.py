@@ -68,6 +68,7 @@ def make_tally_without(missing_feature):
     return tally
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_a_feature_that_was_unlucky_gets_further_seeds():
     tally = make_tally_without("tenants")

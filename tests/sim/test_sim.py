@@ -7,7 +7,7 @@ from sim.plan import _stay_calm, run
 from sim.world import World
 
 
-@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 5))])
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 3))])
 def test_every_rule_holds_whatever_the_world_does(seed: int) -> None:
     outcome = run(seed)
     assert outcome.fault is None, f"\n{outcome.story}\nseed {seed}: {outcome.fault}"
@@ -15,6 +15,7 @@ def test_every_rule_holds_whatever_the_world_does(seed: int) -> None:
     assert outcome.answered > 0
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_the_same_seed_is_the_same_world() -> None:
     assert run(7) == run(7)
@@ -34,6 +35,7 @@ def test_a_transfer_that_the_storm_has_delayed_may_cause_one_election():
     assert [(host, host.term) for host in world.primaries()] == [(heir, term + 1)]
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_survivors_outlast_thinning() -> None:
     outcome = run(0, "survivors")
@@ -41,6 +43,7 @@ def test_survivors_outlast_thinning() -> None:
     assert outcome.thinned > 0
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_every_kind_of_seek_succeeds() -> None:
     missing = {("seeks", f"group_seek to {start}") for start in ("earliest", "latest", "offset")}

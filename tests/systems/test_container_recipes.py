@@ -99,7 +99,7 @@ def test_a_directory_that_is_closed_to_the_user_of_the_image_gets_an_error_with_
     assert "chown or chgrp" in engine.read_log("penstock")
 
 
-@pytest.mark.long_except("rootless")
+@pytest.mark.long
 def test_the_commands_in_the_compose_file_start_a_cluster_and_log_in(engine, request):
     text = (ROOT / "deploy/compose.yaml").read_text()
     engine.add_file("compose.yaml", text)

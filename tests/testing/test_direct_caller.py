@@ -83,6 +83,7 @@ def calls_for(culprits: Collection[int], count: int) -> int:
     return len(calls)
 
 
+@pytest.mark.long
 @pytest.mark.slow
 @given(st.integers(1, 300).flatmap(lambda count: st.tuples(st.just(count), st.sets(st.integers(0, count - 1)))))
 def test_exactly_the_culprits_of_a_batch_fail_and_the_search_has_its_limits(drawn: tuple[int, set[int]]) -> None:

@@ -56,6 +56,7 @@ def is_computed():
 """
 
 
+@pytest.mark.long
 def test_an_mpi_batch_task_is_simulated_on_one_rank(tmp_path: Path) -> None:
     simulate(write(tmp_path, SPREAD), seeds=2)
 
@@ -91,6 +92,7 @@ def all_arrive():
 """
 
 
+@pytest.mark.long
 def test_the_obvious_service_loses_nothing(tmp_path):
     simulate(write(tmp_path, RELAY), seeds=SURVIVED)
 
@@ -123,6 +125,7 @@ def wakes_late():
         simulate(write(tmp_path, text), seed="0:")
 
 
+@pytest.mark.long_except("7]")
 @pytest.mark.parametrize("seed", [7, "7:", "7:delay,relay@17=kill_worker", "7:relay@99999=lose_reply"])
 def test_a_recorded_seed_is_accepted_even_if_its_fault_is_never_reached(tmp_path: Path, seed: int | str) -> None:
     simulate(write(tmp_path, RELAY), seed=seed)
@@ -180,6 +183,7 @@ def test_the_same_seed_gives_the_same_run() -> None:
     assert len({outcome.story for outcome in first}) > 1
 
 
+@pytest.mark.long
 def test_time_passes_in_the_simulation_only(tmp_path: Path) -> None:
     file = write(
         tmp_path,

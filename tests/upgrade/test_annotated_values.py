@@ -73,6 +73,7 @@ def start_pools(desk, parent_release, child_release):  # noqa: F811
     desk.pool("--tasks=routes", program=child_release.program)
 
 
+@pytest.mark.long_except("child")
 @pytest.mark.parametrize("old_pool", ["parent", "child", "none"])
 def test_annotated_values_pass_between_this_version_and_the_last_release(desk, releases, old_pool):  # noqa: F811
     old, new = releases
@@ -106,6 +107,7 @@ def test_the_last_release_gets_long_counters_and_batches_from_a_new_pool(desk, r
     assert desk.python(script, PYTHONPATH=str(old.path)).stdout == f"{['Counter'] * 4}\n"
 
 
+@pytest.mark.long
 def test_the_arguments_in_a_job_of_0_9_0_stay_plain(desk, releases, tmp_path):  # noqa: F811
     _, new = releases
     start_pools(desk, new, new)

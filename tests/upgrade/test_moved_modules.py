@@ -65,6 +65,7 @@ with penstock.Executor(queue=QUEUE, pickled_results=True, state=True, reuse="1h"
 """
 
 
+@pytest.mark.long
 def test_waiting_calls_from_before_the_move_of_modules_run_and_are_reused(desk):  # noqa: F811
     release = unpack_release(desk.directory / "release", FIFTH)
     desk.write("project/model.py", MODEL)
@@ -75,7 +76,7 @@ def test_waiting_calls_from_before_the_move_of_modules_run_and_are_reused(desk):
     assert desk.python(SCRIPT, "project/study.py").stdout == job_ids
 
 
-@pytest.mark.long_except("pool")
+@pytest.mark.long
 @pytest.mark.parametrize("old", ["program", "pool"])
 def test_waiting_calls_run_and_are_reused_together_with_the_last_release(desk, old):  # noqa: F811
     release = unpack_release(desk.directory / "release", LAST)
@@ -108,6 +109,7 @@ def test_a_waiting_call_of_0_10_0_with_both_forms_in_its_pickle_runs(desk):  # n
     assert job.result(60) is True, "only the appended form keeps the identity of an imported object"
 
 
+@pytest.mark.long
 def test_the_ids_of_bound_arguments_and_of_our_classes_are_those_of_0_10_0(desk):  # noqa: F811
     desk.write("model.py", "from penstock import JobFuture, NotFound\ndef name(): return JobFuture.__name__, NotFound")
     script = """

@@ -64,6 +64,7 @@ def test_a_table_opens_whole_and_its_functions_name_both_pythons(run):
     assert run(["-c", CALL + READ_TABLE]).stdout == f"{MISMATCH}\n1.5 {1 << 20} {MISMATCH}\n"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("days_later", [1, 100])  # The digests of the last run expire after 30 days.
 def test_a_study_runs_again_and_names_the_python_as_the_cause(run, project, days_later):
     keep_study.declare_age(project)
@@ -83,6 +84,7 @@ def test_a_function_that_a_version_lets_a_study_reuse_runs_neither_here_nor_in_a
     assert run(["functions.py"]).stdout == f"{MISMATCH}\n{MISMATCH}\n10\n"
 
 
+@pytest.mark.long
 def test_waiting_calls_and_the_jobs_of_a_schedule_say_which_python_they_need(project, written):
     def explain(job_id):
         return desk.penstock("job", "explain", job_id).stdout

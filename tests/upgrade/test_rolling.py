@@ -153,6 +153,7 @@ def test_a_cluster_is_upgraded_node_by_node_under_load(
     assert len({digest(store, common) for store in stores}) == 1
 
 
+@pytest.mark.long
 def test_a_cluster_of_the_preview_is_upgraded_while_it_is_stopped(tmp_path: Path) -> None:
     old = unpack_release(tmp_path, PREVIEW)
     with a_folder() as folder, MixedCluster(folder, old) as cluster:

@@ -45,6 +45,7 @@ def test_only_new_calls_run_in_a_kept_study_with_an_age(
     assert keep_study.run(tmp_path / "moved", 4) == (HEIGHTS, again + NEW_CALLS)
 
 
+@pytest.mark.long_except(VERSIONS[0], VERSIONS[-1])
 @pytest.mark.parametrize("version", VERSIONS)
 def test_an_interrupted_study_is_reused_whole_and_continues(version, tmp_path, capfd, monkeypatch):
     written = keep_study.unpack(version, project := tmp_path / "moved")
@@ -61,6 +62,7 @@ def test_an_interrupted_study_is_reused_whole_and_continues(version, tmp_path, c
     assert "reuse=False" not in capfd.readouterr().err
 
 
+@pytest.mark.long
 def test_without_an_age_the_calls_of_0_10_0_run_once_more_and_the_summary_says_why(tmp_path, capfd, monkeypatch):
     written = keep_study.unpack(TENTH, project := tmp_path / "moved")
     set_date(written["at_ms"] + 86_400_000, tmp_path, monkeypatch)
@@ -72,6 +74,7 @@ def test_without_an_age_the_calls_of_0_10_0_run_once_more_and_the_summary_says_w
     assert keep_study.run(project, 3)[1] == []
 
 
+@pytest.mark.long
 def test_a_kept_study_whose_records_have_a_version_needs_no_age(tmp_path, monkeypatch):
     written = keep_study.unpack(NEXT, project := tmp_path / "moved")
     set_date(written["at_ms"] + 365 * 86_400_000, tmp_path, monkeypatch)
@@ -80,6 +83,7 @@ def test_a_kept_study_whose_records_have_a_version_needs_no_age(tmp_path, monkey
     assert keep_study.run(project, 4, TZ="UTC", PYTHONUTF8="1") == (HEIGHTS, again + NEW_CALLS)
 
 
+@pytest.mark.long
 def test_a_killed_run_of_0_10_0_continues_once_without_an_age(tmp_path):
     def run(**variables):
         options = {"cwd": tmp_path, "env": os.environ | variables, "capture_output": True, "text": True}
@@ -94,6 +98,7 @@ def test_a_killed_run_of_0_10_0_continues_once_without_an_age(tmp_path):
     assert "0 reused, 3 to run (an earlier release" in run().stderr
 
 
+@pytest.mark.long
 def test_the_calls_of_0_4_0_run_once_more_and_its_results_stay_readable(tmp_path, monkeypatch):
     """That release recorded no files, libraries or settings, so its results may be outdated."""
 

@@ -119,6 +119,7 @@ print(json.dumps([name for name, is_reused in found.items() if not is_reused]))
 '''
 
 
+@pytest.mark.long
 def test_only_the_calls_that_may_have_been_wrong_run_again(tmp_path):
     def run(step, **variables):
         options = {"cwd": project, "env": os.environ | variables | {"JOB_ID": step}, "timeout": 120}

@@ -74,7 +74,7 @@ def ninth(tmp_path):
     return unpack_release(tmp_path / "ninth", NINTH)
 
 
-@pytest.mark.long_except(NINTH)
+@pytest.mark.long
 @pytest.mark.parametrize("release", [NINTH, SIXTH, FOURTH])
 def test_an_old_pool_gets_no_job_and_says_why(release, tmp_path):
     old = unpack_release(tmp_path / "old", release)
@@ -102,6 +102,7 @@ def test_an_old_pool_that_outlives_the_upgrade_of_its_broker_gets_no_further_job
             check_refusal(pool, job, [daemon.endpoint], tmp_path)
 
 
+@pytest.mark.long
 def test_an_old_pool_finishes_its_job_after_a_failover_and_gets_no_other(ninth, tmp_path):
     with (
         a_folder() as folder,

@@ -226,6 +226,7 @@ def test_the_cookie_is_for_https_only_if_the_console_is(broker: Broker) -> None:
 # -- a broker with users -----------------------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 def test_a_link_with_a_token_logs_nobody_in(browser: TestClient, lab: Lab) -> None:
     """Otherwise somebody could have others work as himself, and read what they write."""
     token = lab.admin.users.add_token("trap", user="ana")

@@ -201,6 +201,7 @@ def test_bad_requests_spare_their_batch_and_only_failures_stay(
     assert lab.admin.describe("measure.dead").ready == 1
 
 
+@pytest.mark.long
 def test_callers_who_leave_do_not_cost_the_worker(
     daemon: PrivateDaemon, operator: penstock.Client, start_pool: StartPool, tmp_path: Path
 ) -> None:
@@ -257,6 +258,7 @@ def greet(jobs):
 """
 
 
+@pytest.mark.long
 def test_a_refused_call_goes_to_a_pool_with_another_version(
     daemon: PrivateDaemon, operator: penstock.Client, caller: TestClient, start_pool: StartPool, tmp_path: Path
 ) -> None:

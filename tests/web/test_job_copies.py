@@ -56,7 +56,7 @@ def test_every_option_of_the_api_is_copied_or_named_on_the_page() -> None:
     assert {name.removesuffix("_ms") for name in JOB_OPTIONS} == OPTIONS.keys() | others
 
 
-@pytest.mark.parametrize("way", ["form", "Python", "curl", pytest.param("Shell", marks=pytest.mark.slow)])
+@pytest.mark.parametrize("way", ["form", "Python", "curl", "Shell"])
 @pytest.mark.parametrize("status", ["queued", "done", "dead", "cancelled"])
 def test_a_copy_equals_the_job(
     web: TestClient, client: penstock.Client, broker: Broker, queue: str, way: str, status: str

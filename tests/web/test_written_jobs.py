@@ -29,6 +29,7 @@ ARGUMENTS = '{"price": 12345678901234567.89, "weight": 1.10, "other": 2.50}'
 SHOWN = "Decimal('12345678901234567.89') float 1.1 float 2.5"
 
 
+@pytest.mark.long
 def test_a_decimal_gets_its_digits_on_every_way(
     daemon: PrivateDaemon,
     operator: penstock.Client,
@@ -65,6 +66,7 @@ def test_a_decimal_gets_its_digits_on_every_way(
     assert [operator.schedules.run(name).result(60) for name in ("typed", "put")] == [SHOWN] * 2
 
 
+@pytest.mark.long
 def test_a_call_is_converted_or_refused_as_the_document_says(
     daemon: PrivateDaemon,
     caller: TestClient,
@@ -98,6 +100,7 @@ def test_a_call_is_converted_or_refused_as_the_document_says(
     assert msgpack.unpackb(packed)["mean"] == 2.0, "a client in another language gets a plain number"
 
 
+@pytest.mark.long
 def test_the_document_has_only_the_tasks_that_the_caller_may_submit(
     lab: Lab,
     browser: TestClient,

@@ -148,6 +148,7 @@ def test_a_client_warns_if_its_thread_can_hang_the_workers_of_uwsgi(project, opt
     assert ("new workers can hang" in (project.directory / "uwsgi.log").read_text()) == (not options)
 
 
+@pytest.mark.long
 def test_the_rights_that_the_manual_lists_are_enough(project):
     with PrivateDaemon("[security]\nauth = true") as daemon:
         project.environment["PENSTOCK_ENDPOINT"] = daemon.endpoint
@@ -351,7 +352,8 @@ def add_tenants(project, new_database):
     return shared
 
 
-@pytest.mark.parametrize("inherits", [False, pytest.param(True, marks=pytest.mark.long)])
+@pytest.mark.long
+@pytest.mark.parametrize("inherits", [False, True])
 def test_a_job_gets_the_schema_of_its_caller_or_is_refused(project, new_database, inherits):
     """If threads inherit the context, as in free-threaded Python, `to_thread` looks like any reused thread."""
     add_tenants(project, new_database)

@@ -139,6 +139,7 @@ def test_ctrl_c_while_map_submits_cancels_its_calls(broker):
     assert client.job_array("functions/0-9").statuses() == {"cancelled": 10}
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_two_programs_take_turns_without_new_processes(desk):
     desk.pool("--allow=*")

@@ -138,6 +138,7 @@ def test_a_wrong_hook_or_tenant_submits_nothing(client):
     assert len(client.jobs("work")) == 0
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_the_calls_of_executors_get_the_context_of_their_submission(desk):
     desk.pool("--allow=*")

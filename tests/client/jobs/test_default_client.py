@@ -73,7 +73,7 @@ def test_a_forked_process_connects_again(desk):
     assert (done.stdout, done.stderr) == ("1 2\n", "")
 
 
-@pytest.mark.long_except("killed")
+@pytest.mark.long
 @pytest.mark.slow
 @pytest.mark.parametrize("how", ["never started", "killed", "frozen"])
 def test_while_the_broker_is_down_all_threads_fail_soon_and_later_work_again(how):

@@ -129,6 +129,7 @@ def test_a_call_without_a_tenant_skips_what_an_older_client_stored_for_one(broke
     assert [(job.offset, job.result(0)) for job in jobs] == [(1, None)] * 2
 
 
+@pytest.mark.long
 def test_a_study_keeps_the_results_of_tenants_apart(desk):
     desk.python("""
         import penstock

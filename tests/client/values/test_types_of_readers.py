@@ -217,6 +217,7 @@ with penstock.connect() as client:
 """
 
 
+@pytest.mark.long
 def test_bundled_parents_keep_their_types(desk):
     desk.pool("--allow=*")
     desk.write("shop.py", SHOP)

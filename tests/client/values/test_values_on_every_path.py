@@ -141,10 +141,8 @@ PATHS = {
 }
 
 
-QUICK = ("submit", "parent_results", "step")
-
-
-@pytest.mark.parametrize("path", [it if it in QUICK else pytest.param(it, marks=pytest.mark.slow) for it in PATHS])
+@pytest.mark.long_except("client.call", "parent_results", "step", "executor")
+@pytest.mark.parametrize("path", PATHS)
 def test_arguments_and_results_are_those_of_the_direct_call(broker, client, path):
     for annotation, value, typed in samples():
         trip = Trip(broker, client, annotation, typed)

@@ -152,6 +152,7 @@ def test_each_job_waits_for_the_pool_of_its_own_task(desk):
     assert draft.result(60) == "drafts"
 
 
+@pytest.mark.long
 def test_a_schedule_never_runs_the_task_that_is_left(desk, caplog):
     schedules, queue = desk.client.schedules, desk.queue
     unknown, by_queue, by_task = names = [f"{queue}-{number}" for number in range(3)]

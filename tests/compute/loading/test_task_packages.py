@@ -184,6 +184,7 @@ def test_only_decorators_that_lead_to_a_task_cause_an_import(package):
     assert load_tasks("bazaar").keys() == {*served, "made"}
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_a_schedule_for_a_queue_with_several_tasks_asks_for_one(desk):
     desk.write("two.py", source("one", "QUEUE") + source("other", "QUEUE"))

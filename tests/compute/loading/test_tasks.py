@@ -31,6 +31,7 @@ def submit(desk, module, name):
     return desk.client.job(desk.python(code).stdout.strip())
 
 
+@pytest.mark.long
 def test_a_job_is_run_by_its_own_function_after_a_deploy_or_waits_for_it(desk):
     desk.write("accounts.py", task("deactivate"))
     job = submit(desk, "accounts", "deactivate")
@@ -46,6 +47,7 @@ def test_a_job_is_run_by_its_own_function_after_a_deploy_or_waits_for_it(desk):
     assert job.result(60) == "deactivate"
 
 
+@pytest.mark.long
 def test_the_only_task_of_a_pool_runs_jobs_without_a_task_but_never_the_jobs_of_another_task(desk):
     desk.write("billing.py", task("send_invoice"))
     desk.write("accounts.py", task("close_account"))

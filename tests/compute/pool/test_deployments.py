@@ -64,6 +64,7 @@ def shared(comm, jobs): return ["|".join(set(comm.allgather(look())))] * len(job
 """
 
 
+@pytest.mark.long
 def test_hooks_context_and_exit_handlers_work_for_every_kind_of_task(desk):
     desk.write("hooked.py", HOOKED)
     desk.pool("--tasks=hooked", "--ranks=2")

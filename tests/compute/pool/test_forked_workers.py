@@ -86,6 +86,7 @@ def test_up_forks_processes_that_can_be_told_apart(desk):
     assert not any(each.is_running() for each in family)
 
 
+@pytest.mark.long
 def test_forked_workers_draw_different_random_numbers(desk):
     desk.write("probe.py", TASKS)
     desk.pool("--tasks=probe", "--ranks=2")

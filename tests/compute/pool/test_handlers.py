@@ -68,6 +68,7 @@ def wait_for_handler(shop, **expected):
     return find()[0]
 
 
+@pytest.mark.long
 def test_a_handler_waits_for_its_output_and_finishes_its_message_before_a_restart(shop):
     release(shop, 1)
     shop.start("--grace=0s")
@@ -270,7 +271,7 @@ BAD_CALLS = {
 }
 
 
-@pytest.mark.long_except("plain")
+@pytest.mark.long
 @pytest.mark.parametrize("kind", BAD_CALLS)
 def test_a_call_that_hangs_or_exits_fails_only_its_event(shop, kind):
     concurrency, function = BAD_CALLS[kind]
@@ -333,6 +334,7 @@ class Order:
 """
 
 
+@pytest.mark.long
 def test_an_event_goes_to_the_version_that_can_read_it_and_a_bad_one_dies(shop):
     shop.client.create_queue("orders", max_failures=1)
     shop.client.create_queue("invoices")

@@ -114,6 +114,7 @@ def test_a_job_that_only_the_new_validator_accepts_is_handed_on(desk):
     assert job.result(60) == "CHF"
 
 
+@pytest.mark.long
 def test_calls_by_name_reach_the_pool_that_has_their_function_and_its_parameters(desk):
     old_code = HEAD + "def report(month): return month\ndef add(first, second): return first + second\n"
     desk.write("old/reports.py", old_code)
@@ -136,6 +137,7 @@ def test_calls_by_name_reach_the_pool_that_has_their_function_and_its_parameters
     desk.python(program, "new/submit.py")
 
 
+@pytest.mark.long
 def test_a_call_by_name_waits_for_the_pool_that_has_its_version_of_the_module(desk):
     desk.write("old/reports.py", HEAD + "def rate(): return 19")
     desk.write("new/reports.py", HEAD + "def rate(): return 7")

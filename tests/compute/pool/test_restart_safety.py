@@ -69,6 +69,7 @@ def %s(event):
 """
 
 
+@pytest.mark.long
 def test_a_model_that_fits_only_once_is_deployed_and_the_old_one_returns_if_the_new_one_is_missing(shop):
     shop.write("weights-1", "")
     shop.release(1, more=MODEL % "weights-1")

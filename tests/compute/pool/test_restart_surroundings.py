@@ -49,6 +49,7 @@ def rate():
 """
 
 
+@pytest.mark.long
 def test_up_gives_a_release_its_own_settings_and_returns_to_it_if_the_next_release_is_broken(shop):
     for number in 1, 2:
         shop.release(number, f"release-{number}", SETTING % number)
@@ -159,6 +160,7 @@ def test_the_command_says_that_jobs_wait_while_their_only_pool_restarts(shop):
     shop.open("long")
 
 
+@pytest.mark.long
 def test_the_trial_compiles_a_new_module_unless_nothing_imports_it_or_it_was_already_broken(shop):
     shop.write("tools/__init__.py", "")
     shop.write("tools/old.py", "def (:")

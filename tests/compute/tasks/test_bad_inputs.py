@@ -91,6 +91,7 @@ def test_dead_addresses_beside_a_long_download_stop_no_job_and_cost_no_process(d
     assert huge.result(60) == pid
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_last_attempts_wait_for_a_new_process_while_a_broken_worker_takes_other_jobs(desk, downloads):
     submit, count = downloads
@@ -110,6 +111,7 @@ def test_last_attempts_wait_for_a_new_process_while_a_broken_worker_takes_other_
     assert pid not in [job.result(60) for job in jobs]
 
 
+@pytest.mark.long_except("plain")
 @pytest.mark.slow
 @pytest.mark.mpi
 @pytest.mark.parametrize("options", ["", "ranks=2"], ids=["plain", "mpi"])

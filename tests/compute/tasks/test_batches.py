@@ -19,9 +19,9 @@ def write_task(desk, kind, options, *lines):
     desk.write("model.py", "\n    ".join([head, *lines]))
 
 
+@pytest.mark.long_except("mpi-pool")
 @pytest.mark.slow
 @pytest.mark.mpi
-@pytest.mark.long_except("mpi-pool", "mpi-executor")
 @pytest.mark.parametrize("way", ["plain-pool", "mpi-pool", "plain-bundle", "mpi-bundle", "mpi-executor"])
 def test_a_number_limits_the_list_of_each_call(desk, way):
     kind, entry = way.split("-")
@@ -52,6 +52,7 @@ def test_the_test_broker_applies_the_limit_and_another_value_gives_a_warning(bat
         assert max(jobs.results()) == most
 
 
+@pytest.mark.long
 @pytest.mark.slow
 @pytest.mark.mpi
 def test_an_mpi_batch_has_the_jobs_of_one_tenant(desk):
@@ -74,9 +75,9 @@ def test_an_mpi_batch_has_the_jobs_of_one_tenant(desk):
     """)
 
 
+@pytest.mark.long
 @pytest.mark.slow
 @pytest.mark.mpi
-@pytest.mark.long_except("mpi")
 @pytest.mark.parametrize(("kind", "fault"), [("mpi", "1 / 0"), ("plain", "1 / 0"), ("plain", "os._exit(1)")])
 def test_a_known_culprit_retries_alone(desk, kind, fault):
     write_task(
@@ -96,6 +97,7 @@ def test_a_known_culprit_retries_alone(desk, kind, fault):
     assert sizes[sizes.index("1") :] == ["1"] * 3
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_a_slow_call_during_the_search_for_a_culprit_does_not_end_the_pool(desk):
     write_task(
@@ -130,6 +132,7 @@ def test_a_large_batch_is_dealt_in_blocks(count, ranks):
     assert len(runs) < count / 7
 
 
+@pytest.mark.long
 @pytest.mark.slow
 @pytest.mark.mpi
 def test_every_rank_gets_a_large_job(desk):
@@ -152,6 +155,7 @@ def test_dealing_spreads_a_column_of_a_grid():
     assert {place // 100 for place, job in enumerate(dealt) if job % 4 == 0} == {0, 1, 2, 3}
 
 
+@pytest.mark.long
 @pytest.mark.slow
 @pytest.mark.mpi
 def test_dealt_jobs_keep_their_results_and_idle_ranks_are_logged_once(desk):
@@ -170,6 +174,7 @@ def test_dealt_jobs_keep_their_results_and_idle_ranks_are_logged_once(desk):
     assert log.read_text().count("uneven jobs of the task run") == 1
 
 
+@pytest.mark.long
 @pytest.mark.slow
 @pytest.mark.mpi
 def test_long_jobs_occupy_all_ranks_of_a_pool_with_several_queues(desk):

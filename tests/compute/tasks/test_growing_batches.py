@@ -34,7 +34,7 @@ TROUBLES = {"few": "del jobs[1:]", "raises": "raise MemoryError", "dies": "os._e
 TROUBLES["catches"] = "return [MemoryError()] * len(jobs)"
 
 
-@pytest.mark.long_except("few-plain", "few-mpi", "dies-plain", "catches-mpi")
+@pytest.mark.long
 @pytest.mark.parametrize("kind", ["plain", "mpi"])
 @pytest.mark.parametrize("trouble", TROUBLES)
 def test_a_task_that_can_only_take_single_jobs_loses_none(desk, kind, trouble):
@@ -51,6 +51,7 @@ def test_a_task_that_can_only_take_single_jobs_loses_none(desk, kind, trouble):
     assert "they run again" in log
 
 
+@pytest.mark.long
 def test_a_slow_large_call_does_not_leave_the_other_worker_idle(desk):
     write_task(
         desk, "plain", "batch=64",
@@ -63,6 +64,7 @@ def test_a_slow_large_call_does_not_leave_the_other_worker_idle(desk):
     run_jobs(desk, 600)
 
 
+@pytest.mark.long
 def test_a_late_batch_shows_as_running(desk):
     write_task(
         desk, "mpi", "batch=True",
@@ -82,6 +84,7 @@ def test_a_late_batch_shows_as_running(desk):
     assert jobs.results(timeout=60) == [*range(8_000)]
 
 
+@pytest.mark.long
 def test_a_model_serves_forty_clients_that_each_wait_for_one_result(desk):
     desk.write("model.py", """
         import numpy, penstock

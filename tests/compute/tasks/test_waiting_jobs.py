@@ -6,6 +6,7 @@ from kit.waiting import wait_until
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.long_except("mpi")
 @pytest.mark.mpi
 @pytest.mark.parametrize("needs", ['ranks="all"', "cores=2"], ids=["mpi", "cores"])
 def test_the_log_says_why_a_task_waits_for_a_wide_job_of_its_own_pool(desk, needs):
@@ -30,6 +31,7 @@ def test_the_log_says_why_a_task_waits_for_a_wide_job_of_its_own_pool(desk, need
     job.cancel()
 
 
+@pytest.mark.long
 def test_tasks_that_wait_for_each_other_across_three_queues_need_only_one_rank(desk):
     desk.write(
         "nested.py",

@@ -45,6 +45,7 @@ def test_a_generated_program_obeys_the_laws(seed, tmp_path):
     assert violations(plan, tmp_path, PATIENT) == {}, f"{plan}; the logs are in {tmp_path}"
 
 
+@pytest.mark.long_except("51", "90", "119")
 @pytest.mark.parametrize("seed", EVERYDAY_SEEDS)
 def test_an_everyday_program_obeys_the_laws(seed, tmp_path):
     plan = draw_everyday(seed)

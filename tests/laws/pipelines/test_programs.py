@@ -1,6 +1,7 @@
 """Generated pipelines obey the laws, and the laws find the faults of earlier releases."""
 
 import pytest
+from kit.tiers import mark_long
 
 from laws.pipelines.plan import draw, draw_real
 from laws.pipelines.run import play, play_real
@@ -9,7 +10,7 @@ from laws.stage import Setup, Stage
 pytestmark = pytest.mark.slow
 
 
-@pytest.mark.parametrize("seed", [*range(40), 10179, 20035, 20958])
+@pytest.mark.parametrize("seed", [*range(15), 10179, 20035, 20958, *mark_long(range(15, 40))])
 def test_a_generated_pipeline_obeys_the_laws(seed, tmp_path):
     assert play(draw(seed), tmp_path) == {}, f"repeat: python -m laws.command --subject pipelines --seed {seed}"
 

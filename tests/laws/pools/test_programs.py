@@ -22,7 +22,8 @@ REVEALING = {
 }
 
 
-@pytest.mark.parametrize("first", range(0, SEEDS, GROUP))
+@pytest.mark.long_except("from 0", "from 100")
+@pytest.mark.parametrize("first", range(0, SEEDS, GROUP), ids="from {}".format)
 def test_generated_programs_obey_the_laws(first):
     broken = {seed: found for seed in range(first, first + GROUP) if (found := play(draw_simulated(seed)))}
     assert broken == {}, "repeat a seed with `make laws SUBJECT=pools SEEDS=1 FIRST_SEED=...`"

@@ -1,6 +1,7 @@
 """Generated schedules obey the law."""
 
 import pytest
+from kit.tiers import mark_long
 
 from laws.schedules.plan import draw
 from laws.schedules.run import play
@@ -8,7 +9,7 @@ from laws.schedules.run import play
 pytestmark = pytest.mark.slow
 
 
-@pytest.mark.parametrize("seed", [*range(40), 20440])
+@pytest.mark.parametrize("seed", [*range(12), 20440, *mark_long(range(12, 40))])
 def test_a_generated_schedule_has_the_due_times_of_the_model(seed):
     assert play(draw(seed)) == {}, f"repeat: python -m laws.command --subject schedules --seed {seed}"
 

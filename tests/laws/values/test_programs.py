@@ -26,9 +26,11 @@ def test_generated_values_obey_the_laws(tmp_path):
         assert play(PLAN, stage) == {}
 
 
-def test_generated_annotations_deliver_what_pydantic_carries(tmp_path):
+@pytest.mark.long_except("150")
+@pytest.mark.parametrize("count", [150, 400])
+def test_generated_annotations_deliver_what_pydantic_carries(count, tmp_path):
     with Stage(tmp_path, Setup()) as stage:
-        assert play(draw(2, count=400, law="annotations"), stage) == {}
+        assert play(draw(2, count=count, law="annotations"), stage) == {}
 
 
 @pytest.mark.long

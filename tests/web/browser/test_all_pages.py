@@ -110,6 +110,7 @@ def visit_pages(tab: Tab, queue: str, topic: str, starts: list[str]) -> Iterator
     assert unvisited == (set() if tab.has_users else {"/users/{name}", "/audit"})
 
 
+@pytest.mark.long
 def test_no_page_is_cut_off_on_a_phone_or_has_a_wrong_plural(tab: Tab) -> None:
     queue, topic, table = (f"{LONG_NAME}_{kind}" for kind in "qtb")
     create_one_of_each(tab, queue, topic, table)

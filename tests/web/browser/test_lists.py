@@ -35,6 +35,7 @@ def names_in(tab: Tab) -> list[str]:
     return tab.page.locator("tbody th a").all_inner_texts()
 
 
+@pytest.mark.long_except("no_users-/tables-table")
 @pytest.mark.parametrize(
     ("path", "kind"), [("/", "queue"), ("/queues", "queue"), ("/topics", "topic"), ("/tables", "table")]
 )
@@ -57,6 +58,7 @@ def test_an_open_list_notices_new_and_deleted_objects(tab: Tab, path: str, kind:
         page.locator("tbody").get_by_text(name).wait_for(state="detached")
 
 
+@pytest.mark.long
 def test_a_group_of_queues_counts_its_new_and_deleted_members(tab: Tab) -> None:
     for name in ("shop-a", "shop-b"):
         tab.client.create_queue(name)

@@ -38,6 +38,7 @@ def read_figure(page: Any, label: str) -> str:
     return str(page.locator(f".figures div:has(dt:text-is('{label}')) dd").inner_text())
 
 
+@pytest.mark.long
 def test_dead_events_are_listed_by_cause_and_sent_back_to_their_group(tab):
     client = tab.client
     client.create_topic("orders")

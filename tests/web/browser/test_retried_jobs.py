@@ -34,6 +34,7 @@ def wait_for_row(page: Page, id: str, finished: str) -> None:
     row.get_by_role("cell", name=finished, exact=True).wait_for()
 
 
+@pytest.mark.long
 def test_a_job_and_its_retries_count_once(tab: Tab) -> None:
     client = tab.client
     jobs = client.submit_many("sums", range(10), create=True)
