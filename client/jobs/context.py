@@ -1,7 +1,6 @@
-"""The context of the code that submits or sends: the hook `on_enqueue`, and the job in which that code runs."""
+"""The hook `on_enqueue`, through which an application gives each new job the context of the code that submits it."""
 
 import inspect
-import os
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
@@ -50,15 +49,6 @@ call_hooks: Callable[[Callable[[], None], bool], object] = lambda run_all, has_t
 
 # Returns whether a tenant's job may have started this thread. A process that runs jobs replaces it.
 is_thread_of_tenant: Callable[[], bool] = bool
-# Returns whether the calling code may belong to a task whose job has run before. Such a process replaces it too.
-is_in_repeated_task: Callable[[], bool] = bool
-
-
-def is_in_repeated_job() -> bool:
-    """Return whether the calling code may belong to a task or a command whose job has run before."""
-    first_id = os.environ.get("PENSTOCK_JOB_KEY", "").partition("@")[0]
-    is_retry = first_id != os.environ.get("PENSTOCK_JOB_ID", "")
-    return is_retry or os.environ.get("PENSTOCK_JOB_ATTEMPT", "1") != "1" or is_in_repeated_task()
 
 
 def on_enqueue[F: Callable[["NewJob"], object]](function: F) -> F:

@@ -31,7 +31,6 @@ from ..connection.closing import Closing
 from ..connection.queue_ref import make_stale_key_error, warn_of_stale_key
 from ..connection.steps import Deadline, Steps, Wait
 from ..connection.sync_methods import SyncMethods
-from ..jobs.context import is_in_repeated_job
 from ..large.stubs import with_stubs
 from ..session.request import Request
 from ..types.checks import as_bytes, read_bodies
@@ -417,6 +416,8 @@ class BaseProducer[R: BaseReceipt](metaclass=HidingGuesses):
         return self._send_batch(batch)
 
     def _may_repeat_output(self) -> bool:
+        from .repeated_jobs import is_in_repeated_job  # Imported late to keep startup fast.
+
         if is_in_repeated_job():
             return True
         return self._tracker.is_active and any(tracker.has_redelivery for tracker in self._tracker.process.trackers)
