@@ -80,7 +80,7 @@ def test_a_generator_that_only_shows_its_latest_seed_is_watched(desk):
 
 @pytest.mark.parametrize("seed", [None, 0, 42, 2**128 + 1, 1.5, "experiment"])
 def test_an_unused_generator_of_python_shows_whether_it_has_a_seed(monkeypatch, seed):
-    monkeypatch.setattr(seeds, "_find_call_time", lambda pattern: seeds.LATER if seed is None else seeds.NEVER)
+    monkeypatch.setattr(seeds, "find_call_time", lambda pattern: seeds.LATER if seed is None else seeds.NEVER)
     assert seeds._is_seeded("random", random.Random(seed)) == (seed is not None)
 
 

@@ -30,7 +30,8 @@ def test_a_function_that_refers_to_the_global_generator_does_not_get_a_copy():
     assert pickle.loads(pickling.dump(random.seed.__self__, findings).data) is random.seed.__self__
 
 
-def test_only_the_globals_that_a_function_derives_from_the_rank_are_values_of_its_module():
+def test_only_the_globals_that_a_function_derives_from_the_rank_are_values_of_its_module(monkeypatch):
+    monkeypatch.setattr("penstock.capture.state.rank_analysis._has_mpi", lambda: True)
     analysis = _RankAnalysis("grid")
     analysis.read(ast.parse("def start():\n    global shared\n    local = shared = MPI.COMM_WORLD.rank").body)
     assert (analysis.values, analysis.functions) == ({("shared",)}, {"start"})
