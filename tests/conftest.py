@@ -76,7 +76,7 @@ TIERS = {  # each test is in exactly one of the first three
     "long": "long",
     "all": "not long",
 }
-SLOW_FILE = re.compile(r"^pytestmark = .*\bpytest\.mark\.slow\b", re.MULTILINE)
+SLOW_FILE = re.compile(r"^pytestmark = (\[\s+)?.*\bpytest\.mark\.slow\b", re.MULTILINE)
 HAS_FAILED = pytest.StashKey[bool]()
 
 

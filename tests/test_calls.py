@@ -17,6 +17,8 @@ import pytest
 import penstock
 from penstock.client.client import Client
 
+pytestmark = pytest.mark.slow
+
 TESTS = Path(__file__).parent
 CLIENT_MAX, DAEMON_MAX = 89, 180
 PUBLISHES = 200
@@ -58,7 +60,6 @@ def publish(client: Client, count: int) -> float:
     return median(taken)
 
 
-@pytest.mark.slow
 def test_a_synchronous_publish_takes_a_bounded_number_of_calls(daemon: subprocess.Popen[str], tmp_path: Path) -> None:
     with penstock.connect(f"ipc://{tmp_path}/socket") as client:
         client.create_queue("jobs")

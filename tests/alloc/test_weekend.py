@@ -17,6 +17,8 @@ from penstock.alloc.managers import MANAGERS
 from penstock.alloc.reasons import list_reasons
 from penstock.alloc.script import job_name
 
+pytestmark = pytest.mark.slow
+
 HOUR_S = 3600.0
 SETTINGS = Allocator(manager="slurm", queues=("q",), time_ms=3_600_000, cpus=4, max_nodes=4)
 HABITS = {  # by hour: what goes wrong in it, and the code by which `alloc explain` tells of it
@@ -77,7 +79,6 @@ class Site(Cluster):
 
 
 @pytest.mark.long
-@pytest.mark.slow
 def test_a_weekend_leaves_no_job_undone_and_no_allocation_behind() -> None:
     site = Site(8, 4, [Work("fit", 0, 300.0)], SETTINGS)
     records, submitted, told = AllocatorRecords("sim", SETTINGS, Learned(), ()), dict[int, int](), dict[int, set[str]]()

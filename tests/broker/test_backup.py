@@ -21,6 +21,8 @@ from penstock.broker.storage.store import Store
 from penstock.peers.commands import Noop
 from penstock.peers.entry import Entry
 
+pytestmark = pytest.mark.slow
+
 MIB = 1 << 20
 DIES = "import lmdb, os, sys; env = lmdb.open(sys.argv[1], readonly=True, max_dbs=16); txn = env.begin(); os._exit(9)"
 
@@ -56,7 +58,6 @@ def data(tmp_path: Path, store: Store) -> Path:
     return tmp_path / "data"
 
 
-@pytest.mark.slow
 def test_a_copy_of_a_store_in_use_shows_one_moment(store: Store, tmp_path: Path) -> None:
     copy = tmp_path / "copy"
     assert run_process("-m", "penstock.cli", "backup", str(copy), "--data", str(store.directory)) == 0
@@ -68,7 +69,6 @@ def test_a_copy_of_a_store_in_use_shows_one_moment(store: Store, tmp_path: Path)
     assert store.payload(3) == b"three"
 
 
-@pytest.mark.slow
 def test_a_copy_has_its_own_disk_number_and_only_its_owner_may_read_it(data: Path, tmp_path: Path) -> None:
     copy = tmp_path / "copy"
     made = back_up(data, copy)
@@ -83,7 +83,6 @@ def test_a_copy_has_its_own_disk_number_and_only_its_owner_may_read_it(data: Pat
     assert len(disks) == 2
 
 
-@pytest.mark.slow
 def test_a_backup_reports_damage(data: Path, tmp_path: Path) -> None:
     raw = bytearray((data / "data.mdb").read_bytes())
     raw[raw.rindex(b"two")] ^= 1
@@ -102,7 +101,6 @@ def test_a_backup_needs_data_and_a_new_folder(data: Path, tmp_path: Path) -> Non
     assert sorted(it.name for it in tmp_path.iterdir()) == ["copy", "data"]
 
 
-@pytest.mark.slow
 def test_a_backup_deletes_the_rest_of_a_killed_one(data: Path, tmp_path: Path) -> None:
     (tmp_path / "copy.part").mkdir()
     (tmp_path / "copy.part" / "data.mdb").write_bytes(b"half")
@@ -120,7 +118,6 @@ def test_a_killed_reader_does_not_keep_pages_from_being_reused(tmp_path: Path) -
     store.close()
 
 
-@pytest.mark.slow
 def test_a_file_that_grows_when_the_copy_begins_is_copied(
     data: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -138,7 +135,6 @@ def test_a_file_that_grows_when_the_copy_begins_is_copied(
     assert (tmp_path / "data.mdb").stat().st_size > 20 * MIB
 
 
-@pytest.mark.slow
 def test_a_pid_that_the_daemon_has_in_another_container_is_no_obstacle(
     data: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

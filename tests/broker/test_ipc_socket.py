@@ -8,6 +8,8 @@ import pytest
 
 from penstock.cli.local.private_daemon import PrivateDaemon
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def socket(tmp_path: Path) -> Iterator[Path]:
@@ -17,7 +19,6 @@ def socket(tmp_path: Path) -> Iterator[Path]:
     os.umask(before)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("settings", "mode"), [("[security]\nauth = true\n", 0o666), ("", 0o600)])
 def test_all_accounts_may_connect_if_a_client_needs_a_key(socket: Path, settings: str, mode: int) -> None:
     with PrivateDaemon(settings, listen=f"ipc://{socket}"):

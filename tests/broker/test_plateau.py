@@ -9,7 +9,7 @@ from penstock.broker.node.turn_context import Limits
 from penstock.broker.storage.store import Store
 from penstock.protocol import wire
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.slow, pytest.mark.long]
 
 DAYS, ARRAYS_PER_DAY, ARRAY_JOBS, SINGLE_JOBS_PER_DAY = 30, 100, 1_000, 2_000
 BATCH_JOBS = 100

@@ -40,6 +40,8 @@ from penstock.peers.raft.messages import Members
 from penstock.peers.raft.state import FOREVER_MS
 from penstock.peers.transport.messages import SnapshotChunk, SnapshotChunkAck, make_chunk
 
+pytestmark = pytest.mark.slow
+
 MIB = 1 << 20
 
 
@@ -136,7 +138,6 @@ def replica(tmp_path: Path) -> Iterator[Replica]:
     made.store.close()
 
 
-@pytest.mark.slow
 def test_rule_21_a_hundred_megabytes_arrive_while_the_sender_serves_clients(primary: Primary, replica: Replica) -> None:
     primary.fill(MIB // 2, 200)
     expected = checkpoint.digest(primary.model())
@@ -184,7 +185,6 @@ def read_all(data: Path) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.slow
 def test_memory_does_not_grow_with_the_snapshot(primary: Primary, replica: Replica) -> None:
     primary.fill(MIB // 2, 120)
     tracemalloc.start()
@@ -199,7 +199,6 @@ def test_memory_does_not_grow_with_the_snapshot(primary: Primary, replica: Repli
 
 
 @pytest.mark.long
-@pytest.mark.slow
 def test_a_message_larger_than_a_piece_is_a_piece_of_its_own(primary: Primary, replica: Replica) -> None:
     primary.client.do("create", name="jobs", kind="queue")
     big = Random(1).randbytes(9 * MIB)
@@ -214,7 +213,6 @@ def test_a_message_larger_than_a_piece_is_a_piece_of_its_own(primary: Primary, r
     store.close()
 
 
-@pytest.mark.slow
 def test_a_new_entry_behind_the_checkpoint_is_not_in_the_snapshot(primary: Primary, replica: Replica) -> None:
     primary.fill(100, 80)
     primary.client.append("jobs", b"behind the checkpoint")
@@ -224,7 +222,6 @@ def test_a_new_entry_behind_the_checkpoint_is_not_in_the_snapshot(primary: Prima
     assert list(replica.store.replay()) == []
 
 
-@pytest.mark.slow
 def test_the_log_goes_on_behind_a_snapshot(primary: Primary, replica: Replica) -> None:
     """The receiver's next checkpoint deletes what was above its floor, and keeps what is pinned."""
     primary.fill(100, 80)
@@ -242,7 +239,6 @@ def test_the_log_goes_on_behind_a_snapshot(primary: Primary, replica: Replica) -
         replica.store.commit(Writes(None, entries, None, None))
 
 
-@pytest.mark.slow
 def test_a_snapshot_contains_the_log_above_the_floor_and_its_pins(primary: Primary, replica: Replica) -> None:
     primary.world.node.floor_max = 20
     primary.fill(100, 80)
@@ -271,7 +267,6 @@ def rows_of(store: Store, table: bytes) -> list[tuple[bytes, bytes]]:
         return list(txn.cursor(store._env.open_db(table, txn)))
 
 
-@pytest.mark.slow
 def test_rule_21_a_snapshot_keeps_the_receivers_term_vote_and_disk_numbers(primary: Primary, replica: Replica) -> None:
     primary.fill(100, 80)
     replica.store.commit(Writes(None, [], HardState(77, 3), None))
@@ -285,7 +280,6 @@ def test_rule_21_a_snapshot_keeps_the_receivers_term_vote_and_disk_numbers(prima
     assert primary.store.read_saved_state().hard == HardState(1, 1)
 
 
-@pytest.mark.slow
 def test_a_corrupt_entry_is_never_sent(primary: Primary, replica: Replica) -> None:
     primary.fill(100, 80)
     mark = b"a-body-that-is-found-again"
@@ -309,7 +303,6 @@ def payload_of(store: Store, index: int) -> bytes:
         return b""
 
 
-@pytest.mark.slow
 def test_rule_21_a_record_that_was_damaged_before_its_piece_was_made_is_found(
     primary: Primary, replica: Replica, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -353,7 +346,6 @@ def test_impossible_records_are_refused(tmp_path: Path, how: str) -> None:
     sink.discard()
 
 
-@pytest.mark.slow
 def test_a_snapshot_that_does_not_fit_on_the_disk_is_refused(
     primary: Primary, replica: Replica, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -408,7 +400,6 @@ def crash_at(step: str, monkeypatch: pytest.MonkeyPatch, data: Path) -> None:
 
 
 @pytest.mark.long_except("seal")
-@pytest.mark.slow
 @pytest.mark.parametrize("step", STEPS)
 def test_rule_21_a_crash_at_any_step_of_the_installation_leaves_the_old_or_the_new_data(
     primary: Primary, replica: Replica, monkeypatch: pytest.MonkeyPatch, step: str
@@ -443,7 +434,6 @@ def replica_with_something(replica: Replica) -> StateMachine:
     return model_of(replica.store)
 
 
-@pytest.mark.slow
 def test_rule_21_an_unfinished_snapshot_is_deleted_at_start(primary: Primary, replica: Replica) -> None:
     primary.fill(MIB // 4, 80)
     for pieces, _ in zip(transfer(primary, replica), range(5), strict=False):
@@ -457,7 +447,6 @@ def test_rule_21_an_unfinished_snapshot_is_deleted_at_start(primary: Primary, re
     assert replica.state_machine is not None, "the sender has restarted the same snapshot"
 
 
-@pytest.mark.slow
 def test_a_log_with_the_last_entry_of_the_snapshot_is_kept(primary: Primary, replica: Replica) -> None:
     """Entries behind it may have been acknowledged, so they must not be deleted."""
     primary.fill(100, 80)
@@ -476,7 +465,6 @@ def test_a_log_with_the_last_entry_of_the_snapshot_is_kept(primary: Primary, rep
 WRITING_MS = 1  # The time that a node gets to write the snapshot of these tests, which has less than 40 kB.
 
 
-@pytest.mark.slow
 def test_rule_26_the_export_is_closed_when_no_node_answers(primary: Primary) -> None:
     primary.fill(100, 80)
     service = primary.service
@@ -489,7 +477,6 @@ def test_rule_26_the_export_is_closed_when_no_node_answers(primary: Primary) -> 
     assert service.next_messages(GIVE_UP_MS), "a new request starts it again"
 
 
-@pytest.mark.slow
 def test_rule_27_the_export_is_closed_when_the_file_has_to_grow(primary: Primary) -> None:
     primary.fill(100, 80)
     service = primary.service
@@ -502,7 +489,6 @@ def test_rule_27_the_export_is_closed_when_the_file_has_to_grow(primary: Primary
     assert service.next_messages(20)
 
 
-@pytest.mark.slow
 def test_a_deposed_primary_stops_sending(primary: Primary) -> None:
     primary.fill(100, 80)
     service = primary.service
@@ -515,7 +501,6 @@ def test_a_deposed_primary_stops_sending(primary: Primary) -> None:
     assert service.next_messages(20) == []
 
 
-@pytest.mark.slow
 def test_a_node_that_has_the_snapshot_does_not_get_the_same_again(primary: Primary) -> None:
     primary.fill(100, 80)
     service = primary.service
@@ -526,7 +511,6 @@ def test_a_node_that_has_the_snapshot_does_not_get_the_same_again(primary: Prima
     assert {node for node, _ in service.next_messages(RESEND_MS + WRITING_MS)} == {3}
 
 
-@pytest.mark.slow
 def test_entries_are_kept_for_a_node_until_it_has_caught_up(primary: Primary) -> None:
     primary.fill(100, 80)
     service, raft = primary.service, primary.world.node.raft
@@ -543,7 +527,6 @@ def test_entries_are_kept_for_a_node_until_it_has_caught_up(primary: Primary) ->
 
 
 @pytest.mark.long
-@pytest.mark.slow
 def test_a_snapshot_has_the_same_pieces_each_time(primary: Primary) -> None:
     """So a new export can continue where the last one ended."""
     primary.fill(10_000, 400)

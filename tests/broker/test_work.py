@@ -18,6 +18,8 @@ from penstock.protocol.operations import OPERATIONS
 from .test_access import Office, key
 from .test_scale import steps
 
+pytestmark = pytest.mark.slow
+
 FEW, MANY = 10, 400
 LINES = 40  # of Python, which take about as long as one unit of work
 SLACK = 200  # lines that an operation may take longer in the large state without counting them
@@ -150,7 +152,6 @@ class Town(Office):
 
 
 @pytest.mark.long_except("admin")
-@pytest.mark.slow
 @pytest.mark.parametrize("who", ["admin", "member"])
 def test_what_takes_longer_in_a_large_state_is_counted_as_work(who: str) -> None:
     towns = [Town(FEW), Town(MANY)]

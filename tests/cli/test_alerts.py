@@ -17,6 +17,8 @@ from penstock.cli.metrics.metrics import ALERTS
 
 from .conftest import Here, Shell
 
+pytestmark = pytest.mark.slow
+
 RULES = {rule["alert"]: rule["expr"] for rule in yaml.safe_load(ALERTS.read_text())["groups"][0]["rules"]}
 PANELS = {
     f"{panel['title']}: {target['legendFormat']}": target["expr"]
@@ -37,7 +39,6 @@ def selectors(expression: str) -> Iterator[promql_parser.VectorSelector]:
 
 
 @pytest.mark.long
-@pytest.mark.slow
 def test_every_metric_that_a_rule_or_a_panel_uses_comes_from_a_daemon_with_a_pool(shell: Shell, tmp_path: Path) -> None:
     shell.ok("queue", "create", "gone")
     shell.ok("schedule", "add", "stops", "--queue", "gone", "--every", "1h", "x")
@@ -140,7 +141,6 @@ def check(alert: str, trouble: dict[str, tuple[float, float]], expected: tuple[i
 
 
 @pytest.mark.long
-@pytest.mark.slow
 @needs_promtool
 def test_each_alert_fires_and_clears(tmp_path: Path) -> None:
     assert TROUBLE.keys() == RULES.keys()
@@ -162,7 +162,6 @@ def test_each_alert_fires_and_clears(tmp_path: Path) -> None:
         assert done.returncode == 0, done.stdout + done.stderr
 
 
-@pytest.mark.slow
 def test_both_files_are_printed_and_nothing_else(here: Here) -> None:
     assert here.ok("metrics", "--alerts") == ALERTS.read_text()
     assert json.loads(here.ok("metrics", "--dashboard")) == build_dashboard()

@@ -15,11 +15,12 @@ from penstock.protocol.users.audit import hash_of
 from .conftest import Shell
 from .test_users import DENIED, PASSWORD, USERS, Person
 
+pytestmark = pytest.mark.slow
+
 FAILED, USAGE = 1, 2
 
 
 @pytest.mark.long
-@pytest.mark.slow
 def test_what_a_leaked_token_has_done_is_on_record_and_nobody_changes_that_without_a_trace(tmp_path: Path) -> None:
     """50, 60"""
     with PrivateDaemon(USERS, tmp_path / "node") as daemon:

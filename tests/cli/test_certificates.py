@@ -14,10 +14,11 @@ from kit.waiting import wait_until
 
 from penstock.cli.local.processes import PENSTOCK
 
+pytestmark = pytest.mark.slow
+
 CERTIFICATES = Path(__file__).parent / "certificates"
 
 
-@pytest.mark.slow
 def test_a_renewed_certificate_is_read_on_sighup_and_a_damaged_one_is_not_used(tmp_path: Path) -> None:
     file = tmp_path / "tls.pem"
     shutil.copy(CERTIFICATES / "old.pem", file)

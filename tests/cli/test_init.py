@@ -16,6 +16,8 @@ from penstock.common.sockets.curve import read_keys
 
 from .conftest import Shell
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def shell(tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch) -> Shell:
@@ -24,7 +26,6 @@ def shell(tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPa
     return Shell("")
 
 
-@pytest.mark.slow
 def test_a_new_folder_gets_a_configuration_with_every_default_and_a_secret_key(shell: Shell, tmp_path: Path) -> None:
     folder = tmp_path / "etc" / "penstock"
     (record,) = shell.json("init", str(folder))
@@ -34,13 +35,11 @@ def test_a_new_folder_gets_a_configuration_with_every_default_and_a_secret_key(s
     assert f'# public_key = "{record["public_key"]}"' in (folder / "daemon.toml").read_text()
 
 
-@pytest.mark.slow
 def test_the_node_id_is_written_down(shell: Shell, tmp_path: Path) -> None:
     shell.ok("init", str(tmp_path), "--node", "3")
     assert load(tmp_path / "daemon.toml").node.id == 3
 
 
-@pytest.mark.slow
 def test_what_is_there_is_not_overwritten(shell: Shell, tmp_path: Path) -> None:
     (tmp_path / "daemon.toml").write_text("mine")
     done = shell("init", str(tmp_path), "--json")
@@ -52,7 +51,6 @@ def test_what_is_there_is_not_overwritten(shell: Shell, tmp_path: Path) -> None:
     assert read_keys(tmp_path / "curve.key_secret").public == again["public_key"]
 
 
-@pytest.mark.slow
 def test_force_overwrites_the_configuration_and_keeps_the_key(shell: Shell, tmp_path: Path) -> None:
     (first,) = shell.json("init", str(tmp_path))
     (tmp_path / "daemon.toml").write_text("broken")
@@ -73,7 +71,6 @@ def test_the_lines_of_a_peer_that_are_given_as_an_example_hold_once_they_are_use
     assert (peer.id, peer.public_key) == (2, "k" * 40)
 
 
-@pytest.mark.slow
 def test_all_nodes_of_a_new_cluster_get_a_folder_that_is_ready_to_copy(shell: Shell, tmp_path: Path) -> None:
     hosts = ["10.0.0.1", "db-2.example.org", "fd00::3"]
     rows = shell.json("init", str(tmp_path / "new"), "--nodes", ",".join(hosts))
@@ -89,7 +86,6 @@ def test_all_nodes_of_a_new_cluster_get_a_folder_that_is_ready_to_copy(shell: Sh
     assert configs[0].cluster.peers[2].listen == "tcp://[fd00::3]:7491"
 
 
-@pytest.mark.slow
 def test_an_existing_cluster_is_not_overwritten_and_keeps_its_keys(shell: Shell, tmp_path: Path) -> None:
     words = ("init", str(tmp_path), "--nodes", "10.0.0.1,10.0.0.2")
     pair = shell("init", str(tmp_path / "pair"), *words[2:]).stderr
@@ -104,7 +100,6 @@ def test_an_existing_cluster_is_not_overwritten_and_keeps_its_keys(shell: Shell,
     assert [row["public_key"] for row in after] == [row["public_key"] for row in before]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("words", "hint"),
     [
@@ -124,7 +119,6 @@ def test_wrong_hosts_are_refused_and_nothing_is_written(
     assert list(tmp_path.iterdir()) == []
 
 
-@pytest.mark.slow
 def test_a_node_that_joins_gets_the_list_of_the_cluster_and_the_command_that_adds_it(
     shell: Shell, tmp_path: Path
 ) -> None:
@@ -146,7 +140,6 @@ def test_a_node_that_joins_gets_the_list_of_the_cluster_and_the_command_that_add
     assert "not be asked for its current nodes: you are not logged in" in unasked.stderr
 
 
-@pytest.mark.slow
 @pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="this machine has no systemd-analyze")
 def test_the_unit_for_systemd_is_correct_and_lets_the_daemon_do_little(shell: Shell, tmp_path: Path) -> None:
     shell.ok("init", str(tmp_path), "--systemd")
@@ -160,7 +153,6 @@ def test_the_unit_for_systemd_is_correct_and_lets_the_daemon_do_little(shell: Sh
         assert (done.returncode, done.stderr) == (0, ""), done.stdout[-300:]
 
 
-@pytest.mark.slow
 def test_the_units_of_a_cluster_expect_their_folder_where_it_is_copied_to(shell: Shell, tmp_path: Path) -> None:
     shell.ok("init", str(tmp_path), "--nodes", "10.0.0.1,10.0.0.2,10.0.0.3", "--systemd")
     units = [path.read_text() for path in tmp_path.glob("node-*/penstock.service")]

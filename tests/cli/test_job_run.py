@@ -10,6 +10,8 @@ import pytest
 
 from penstock.testing import Broker
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def pool(timed: Any, broker: Broker) -> Iterator[None]:
@@ -28,7 +30,6 @@ def pool(timed: Any, broker: Broker) -> Iterator[None]:
 
 
 @pytest.mark.long
-@pytest.mark.slow
 @pytest.mark.usefixtures("pool")
 def test_with_wait_a_command_seems_to_run_here(timed: Any, tmp_path: Path) -> None:
     words = ["job", "run", "--queue", "q", "--wait", "--env", "GREETING=hi", "--cwd", str(tmp_path)]
@@ -49,7 +50,6 @@ def test_with_wait_a_command_seems_to_run_here(timed: Any, tmp_path: Path) -> No
     assert (row["status"], row["result"]) == ("dead", {"exit_code": 2, "stdout": "a\n", "stderr": ""})
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("pool")
 def test_an_array_of_commands_has_the_index_in_its_words_and_variables(timed: Any) -> None:
     words = ["job", "run", "--queue", "q", "--array", "4-6"]
@@ -58,7 +58,6 @@ def test_an_array_of_commands_has_the_index_in_its_words_and_variables(timed: An
     assert timed(*words, "--wait", "sh", "-c", "exit {index}").returncode == 4
 
 
-@pytest.mark.slow
 def test_a_command_is_a_job_with_the_usual_options(timed: Any) -> None:
     assert timed.ok("job", "run", "--queue", "q", "--id", "nightly", "--priority", "9", "--", "ls", "-l") == "q/0\n"
     (shown,) = timed.json("job", "show", "q/0")
@@ -67,7 +66,6 @@ def test_a_command_is_a_job_with_the_usual_options(timed: Any) -> None:
     assert timed.ok("job", "run", "--queue", "q", "--id", "nightly", "--if-exists", "return", "ls") == "q/0\n"
 
 
-@pytest.mark.slow
 def test_wrong_commands_and_variables_are_usage(timed: Any) -> None:
     for words in ([], ["--"], [""], ["--env", "A", "ls"], ["--env", "=b", "ls"], ["--array", "x", "ls"]):
         assert timed("job", "run", "--queue", "q", *words).returncode == 2, words

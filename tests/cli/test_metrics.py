@@ -26,11 +26,12 @@ from penstock.testing import Broker
 
 from .conftest import Here, Shell
 
+pytestmark = pytest.mark.slow
+
 LABEL = r'[a-z_]+="(?:[^"\\\n]|\\.)*"'
 LINE = re.compile(rf"(penstock_[a-z_]+)(?:\{{({LABEL}(?:,{LABEL})*)\}})? (\S+)")
 
 
-@pytest.mark.slow
 def test_the_figures_are_those_of_the_daemon_in_the_format_of_prometheus(shell: Shell, name: str, queue: str) -> None:
     shell.ok("topic", "create", f"{name}-t")
     shell.ok("group", "create", f"{name}-t", "desk")
@@ -74,7 +75,6 @@ def use(here: Here, queue: str) -> None:
             dead.reject("broken").wait()
 
 
-@pytest.mark.slow
 def test_alarms_on_single_queues_and_groups_work_without_an_option(here: Here, name: str) -> None:
     """With the names, labels and meaning that the first programs know."""
     queue, topic = f"{name}-q", f"{name}-t"
@@ -94,7 +94,6 @@ def test_alarms_on_single_queues_and_groups_work_without_an_option(here: Here, n
     assert found["penstock_topic_published_total", "", topic] == 1
 
 
-@pytest.mark.slow
 def test_the_states_of_a_queue_can_be_added_up_with_queues(here: Here, name: str) -> None:
     use(here, name)
     rows = here.json("metrics", "--queues", f"{name}*")
@@ -102,7 +101,6 @@ def test_the_states_of_a_queue_can_be_added_up_with_queues(here: Here, name: str
     assert {each["labels"]["queue"] for each in rows if "queue" in each["labels"]} == {name}
 
 
-@pytest.mark.slow
 def test_with_many_queues_only_those_are_listed_that_somebody_asks_for_with_the_most_messages(
     here: Here, name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -143,7 +141,6 @@ def test_of_too_many_queues_those_are_listed_that_need_attention(monkeypatch: py
         assert families["penstock_queues_omitted"][0].value == metrics.omitted == 2
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("queues", "notes"), [(None, 1), ("*", 0)])
 def test_the_log_says_once_that_alarms_do_not_see_all_queues(
     shell: Shell, queue: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str],
@@ -156,7 +153,6 @@ def test_the_log_says_once_that_alarms_do_not_see_all_queues(
     assert capsys.readouterr().err.count("have no metrics of their own") == notes
 
 
-@pytest.mark.slow
 def test_the_figures_are_an_object_a_line_with_json(shell: Shell) -> None:
     assert {"name": "penstock_primary_known", "value": 1.0, "labels": {"node": "1"}} in shell.json("metrics")
 
@@ -181,7 +177,6 @@ def health(url: str, path: str) -> tuple[int, list[str]]:
 
 
 @pytest.mark.long
-@pytest.mark.slow
 def test_each_scrape_reads_new_metrics_and_reports_whether_the_daemon_is_up(tmp_path: Path) -> None:
     with PrivateDaemon(listen=f"ipc://{tmp_path}/socket") as daemon:
         words = [sys.executable, "-m", "penstock.cli", "--endpoint", daemon.endpoint, "--timeout", "1"]
@@ -210,7 +205,6 @@ def test_each_scrape_reads_new_metrics_and_reports_whether_the_daemon_is_up(tmp_
             process.stdout.close()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("where", ["9464", "localhost:", "localhost:http", "localhost:70000", "no.such.host.invalid:1"])
 def test_an_invalid_listen_address_is_refused(shell: Shell, where: str) -> None:
     done = shell("metrics", "--listen", where)
@@ -225,7 +219,6 @@ def test_a_label_may_be_any_text(label: str, written: str) -> None:
     assert f'penstock_x{{queue="{written}"}} 1.0' in generate_latest(values).decode().splitlines()
 
 
-@pytest.mark.slow
 def test_all_nodes_count_alike_and_only_the_primary_knows_consumers() -> None:
     with Broker(3) as broker:
         client = broker.connect()

@@ -10,10 +10,11 @@ from kit.command_line import run_command
 
 from penstock.cli.local.ports import ReservedPorts
 
+pytestmark = pytest.mark.slow
+
 PEER = '[[cluster.peer]]\nid = 1\nclient = "{client}"\nlisten = "{listen}"\npublish = "{publish}"\n'
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("key", ["client", "listen", "publish"])
 def test_a_port_in_use_ends_the_daemon_with_another_exit_code_than_a_wrong_configuration(
     key: str, tmp_path: Path

@@ -16,6 +16,8 @@ from penstock.cli.local.private_daemon import PrivateDaemon
 from .conftest import START_S
 from .loops import FACTORIES, LIMIT_S, Play, Run, settle_down, take, worker
 
+pytestmark = pytest.mark.slow
+
 STEPS = 12  # of the loop, after each of which something is cancelled once
 
 
@@ -33,7 +35,6 @@ async def cancelled_after(steps: int, coroutine: Coroutine[Any, Any, Any]) -> An
 
 
 @pytest.mark.long_except("asyncio-0")
-@pytest.mark.slow
 @pytest.mark.parametrize("prefetch", [0, 100])
 def test_a_cancelled_receive_loses_no_message(with_client: Play, prefetch: int) -> None:
     number = 100
@@ -53,7 +54,6 @@ def test_a_cancelled_receive_loses_no_message(with_client: Play, prefetch: int) 
     with_client(play)
 
 
-@pytest.mark.slow
 def test_what_a_cancelled_receive_without_prefetch_asked_for_is_called_off(with_client: Play) -> None:
     async def play(client: AsyncClient, queue: str) -> None:
         async def parked() -> bool:
@@ -75,7 +75,6 @@ async def not_(so: Coroutine[Any, Any, bool]) -> bool:
     return not await so
 
 
-@pytest.mark.slow
 def test_what_is_cancelled_at_any_step_leaves_a_client_that_works(with_client: Play) -> None:
     async def play(client: AsyncClient, queue: str) -> None:
         producer, watch = await client.producer(queue), await client.watch("schedule.*")
@@ -101,7 +100,6 @@ def test_what_is_cancelled_at_any_step_leaves_a_client_that_works(with_client: P
     with_client(play)
 
 
-@pytest.mark.slow
 def test_waits_that_are_cancelled_free_their_places_at_the_daemon(with_client: Play) -> None:
     async def play(client: AsyncClient, queue: str) -> None:
         job = await client.submit(queue, 3)
@@ -116,7 +114,6 @@ def test_waits_that_are_cancelled_free_their_places_at_the_daemon(with_client: P
     with_client(play)
 
 
-@pytest.mark.slow
 def test_a_cancelled_call_has_its_job_cancelled(with_client: Play) -> None:
     async def play(client: AsyncClient, queue: str) -> None:
         async def ready(number: int) -> bool:
@@ -135,7 +132,6 @@ def test_a_cancelled_call_has_its_job_cancelled(with_client: Play) -> None:
 # -- the end -----------------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 def test_closing_ends_what_waits_and_gives_leases_back(with_client: Play, daemon: PrivateDaemon) -> None:
     async def play(client: AsyncClient, queue: str) -> None:
         other = await penstock.connect_async(daemon.endpoint)
@@ -160,7 +156,6 @@ def test_closing_ends_what_waits_and_gives_leases_back(with_client: Play, daemon
     with_client(play)
 
 
-@pytest.mark.slow
 def test_an_error_in_the_body_is_the_one_that_is_raised(run: Run, daemon: PrivateDaemon) -> None:
     async def main() -> None:
         async def refused(error: Exception | None) -> None:
@@ -178,7 +173,6 @@ def test_an_error_in_the_body_is_the_one_that_is_raised(run: Run, daemon: Privat
     run(main())
 
 
-@pytest.mark.slow
 def test_a_close_that_is_cancelled_disconnects_all_the_same(run: Run, daemon: PrivateDaemon) -> None:
     async def main() -> None:
         for steps in range(STEPS):
@@ -198,7 +192,6 @@ def test_a_close_that_is_cancelled_disconnects_all_the_same(run: Run, daemon: Pr
     run(main())
 
 
-@pytest.mark.slow
 def test_without_a_daemon_connecting_fails_after_retry_for(run: Run) -> None:
     async def main() -> None:
         with pytest.raises(penstock.Timeout):
@@ -220,7 +213,6 @@ def test_a_client_belongs_to_its_loop(daemon: PrivateDaemon) -> None:
         runner.run(client.close())
 
 
-@pytest.mark.slow
 def test_a_loop_that_is_shut_down_amid_everything_complains_of_nothing(run: Run, daemon: PrivateDaemon) -> None:
     async def main() -> None:
         async with penstock.connect_async(daemon.endpoint, retry_for=START_S) as client:
@@ -243,7 +235,6 @@ def test_a_loop_that_is_shut_down_amid_everything_complains_of_nothing(run: Run,
     run(main())
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("loop", FACTORIES)
 def test_a_client_that_was_not_closed_is_reported_and_does_not_block_the_exit(loop: str, daemon: PrivateDaemon) -> None:
     async def main() -> None:
@@ -256,7 +247,6 @@ def test_a_client_that_was_not_closed_is_reported_and_does_not_block_the_exit(lo
         gc.collect()
 
 
-@pytest.mark.slow
 def test_no_thread_is_started(with_client: Play) -> None:
     before = set(threading.enumerate())  # those of earlier tests may still end
 

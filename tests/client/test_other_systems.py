@@ -13,6 +13,8 @@ from penstock.cli.local.private_daemon import PrivateDaemon
 from .test_ssh import address as address
 from .test_ssh import home as home
 
+pytestmark = pytest.mark.slow
+
 TESTS = Path(__file__).parents[1]
 PROGRAM = """
 import asyncio, sys
@@ -49,7 +51,6 @@ sys.exit(run(["--endpoint", endpoint, "queue", "show", queue]) or run(["--help"]
 """
 
 
-@pytest.mark.slow
 def test_a_client_needs_nothing_that_only_linux_has(daemon: PrivateDaemon, address: str, tmp_path: Path) -> None:
     program = tmp_path / "program.py"
     program.write_text(PROGRAM)

@@ -4,8 +4,9 @@ import pytest
 
 from penstock.testing import Broker
 
+pytestmark = pytest.mark.slow
 
-@pytest.mark.slow
+
 @pytest.mark.parametrize("fate", ["queued", "cancelled", "dead"])
 @pytest.mark.parametrize(("body", "number"), [(b"7", 55), ("\N{CYRILLIC SMALL LETTER A}".encode(), -80)])
 def test_a_short_message_is_not_shown_as_a_number(fate, body, number):

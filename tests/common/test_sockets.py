@@ -6,10 +6,11 @@ from zmq.utils.monitor import parse_monitor_message
 
 from penstock.common.sockets.sockets import Sockets
 
+pytestmark = pytest.mark.slow
+
 LIMIT_MS = 20_000
 
 
-@pytest.mark.slow
 def test_a_node_that_takes_nothing_more_is_disconnected_and_what_waits_for_it_is_gone() -> None:
     """Otherwise everything that is published would stay in the memory of the primary."""
     context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()

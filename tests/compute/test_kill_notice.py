@@ -20,6 +20,8 @@ from penstock.compute.protocol.frames import Fault
 from penstock.compute.tasks.ending import NEVER, Ending
 from penstock.protocol.headers import COMMAND
 
+pytestmark = pytest.mark.slow
+
 slow, mpi = pytest.mark.slow, pytest.mark.mpi
 TOLD = {"tasks": "told_tasks"}
 KINDS = ["plain", "swallows", "stubborn", "prints", "batch", "coroutine", "blocking", "concurrent", "thread"]

@@ -10,6 +10,8 @@ from penstock.compute.protocol.cancel_flags import CancelFlags
 from penstock.compute.protocol.frames import Frame, unpack_reports
 from penstock.compute.rank.progress_reporter import ReportSender
 
+pytestmark = pytest.mark.slow
+
 Start = Callable[..., Any]
 REPORTING: dict[str, Any] = {"queue": "reports", "tasks": "reporting_tasks"}
 
@@ -24,7 +26,6 @@ def sender(tmp_path: Path, frames: list[Frame]) -> ReportSender:
     return ReportSender(frames.append, CancelFlags.create(tmp_path / "cancels"))
 
 
-@pytest.mark.slow
 class TestThroughRanks:
     pytestmark = pytest.mark.mpi
 
@@ -58,7 +59,6 @@ class TestThroughRanks:
         run.finish()
 
     @pytest.mark.long
-    @pytest.mark.slow
     def test_the_reporting_rank_need_not_be_rank_0_of_the_world(self, start: Start) -> None:
         run = start([("report_in_pair", {"steps": 300})], ranks=3, queue="pair", tasks="reporting_tasks").finish()
         assert run.source.reports[0][-1].progress == (1.0, "rank 0")

@@ -4,6 +4,8 @@ import sys
 
 import pytest
 
+pytestmark = pytest.mark.slow
+
 ELSEWHERE = """
     import os, pathlib, subprocess, sys, time, penstock
     from penstock.client.code import program
@@ -27,7 +29,6 @@ ELSEWHERE = """
 """
 
 
-@pytest.mark.slow
 def test_only_a_call_that_leaves_a_file_in_the_pool_s_copy_fails(desk):
     desk.pool("--allow=*", "--no-mpi", "--ranks=2")
     script = """
@@ -213,7 +214,6 @@ PRINTING = """
 
 
 @pytest.mark.long
-@pytest.mark.slow
 def test_all_printed_lines_arrive_once_from_a_shared_pool(desk):
     desk.pool("--allow=*", "--no-mpi")
     desk.write("printing.py", PRINTING)

@@ -11,6 +11,8 @@ import pytest
 
 from penstock.cli.local.private_daemon import PrivateDaemon
 
+pytestmark = pytest.mark.slow
+
 TESTS = Path(__file__).parents[1]
 LONG = {"RES_OPTIONS": "timeout:30 attempts:1"}  # seconds; what these programs wait for has to come much earlier
 
@@ -52,7 +54,6 @@ def name_server(tmp_path: Path) -> Iterator[socket.socket]:
 
 
 @pytest.mark.long_except("client")
-@pytest.mark.slow
 @pytest.mark.parametrize("program", [NODES, CLIENT], ids=["nodes", "client"])
 def test_a_lookup_that_takes_long_delays_no_other_connection(
     name_server: socket.socket, tmp_path: Path, program: str

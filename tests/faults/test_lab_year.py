@@ -14,7 +14,7 @@ from faults.test_joining import PAGE, Host
 from penstock.cli.local.processes import stop
 from penstock.protocol.users.addresses import Token
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.slow, pytest.mark.long]
 
 MODEL = """
 import os, socket, time

@@ -5,8 +5,9 @@ import pytest
 
 from .run import fuzz
 
+pytestmark = pytest.mark.slow
 
-@pytest.mark.slow
+
 def test_hostile_clients_harm_neither_the_daemon_nor_an_honest_client() -> None:
     result = fuzz(5_000, 1, "without users")
     assert result.frames >= 5_000
@@ -14,7 +15,6 @@ def test_hostile_clients_harm_neither_the_daemon_nor_an_honest_client() -> None:
 
 
 @pytest.mark.long
-@pytest.mark.slow
 def test_who_has_no_key_learns_nothing_costs_no_memory_and_keeps_nobody_out() -> None:
     result = fuzz(40_000, 1, "without a key", stall_s=3.0)  # unlike in `make drill-fuzz`, other tests run, too
     assert result.frames >= 40_000 // 300
@@ -22,6 +22,5 @@ def test_who_has_no_key_learns_nothing_costs_no_memory_and_keeps_nobody_out() ->
 
 
 @pytest.mark.long
-@pytest.mark.slow
 def test_who_has_a_key_and_no_right_gets_errors_no_names_and_no_keys_of_others() -> None:
     assert fuzz(5_000, 1, "without a right").frames >= 1_000

@@ -6,6 +6,8 @@ from penstock.peers.raft.messages import TimeoutNow
 from sim.plan import _stay_calm, run
 from sim.world import World
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 3))])
 def test_every_rule_holds_whatever_the_world_does(seed: int) -> None:
@@ -16,12 +18,10 @@ def test_every_rule_holds_whatever_the_world_does(seed: int) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.slow
 def test_the_same_seed_is_the_same_world() -> None:
     assert run(7) == run(7)
 
 
-@pytest.mark.slow
 def test_a_transfer_that_the_storm_has_delayed_may_cause_one_election():
     world = World(0, 3)
     world.populate((), ())
@@ -36,7 +36,6 @@ def test_a_transfer_that_the_storm_has_delayed_may_cause_one_election():
 
 
 @pytest.mark.long
-@pytest.mark.slow
 def test_survivors_outlast_thinning() -> None:
     outcome = run(0, "survivors")
     assert outcome.fault is None, f"\n{outcome.story}\n{outcome.fault}"
@@ -44,7 +43,6 @@ def test_survivors_outlast_thinning() -> None:
 
 
 @pytest.mark.long
-@pytest.mark.slow
 def test_every_kind_of_seek_succeeds() -> None:
     missing = {("seeks", f"group_seek to {start}") for start in ("earliest", "latest", "offset")}
     for seed in range(6, 76, 7):  # These seeds start with one node, which makes them quick.

@@ -23,6 +23,8 @@ from penstock.web.settings import Settings
 from . import near_keys
 from .conftest import KEY, Lab, serving
 
+pytestmark = pytest.mark.slow
+
 CONFIG = Path(__file__).with_name("schemathesis.toml")
 REFUSALS = {400, 401, 403, 405, 413, 429}
 STRANGERS = 4  # at a time, each from a host of his own
@@ -52,7 +54,6 @@ def test_the_api_keeps_to_its_description(url: str, tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.slow
 def test_keys_that_are_nearly_right_open_nothing_and_delay_nobody_else(lab: Lab) -> None:
     ended = [lab.admin.users.add_token(name, user="ana") for name in ("revoked", "revoked-too")]
     for name in ("revoked", "revoked-too"):

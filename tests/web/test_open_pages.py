@@ -5,6 +5,8 @@ import asyncio
 import open_pages
 import pytest
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.long
 def test_the_cost_of_open_pages_is_measured() -> None:

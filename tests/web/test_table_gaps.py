@@ -10,8 +10,9 @@ from penstock.web.settings import Settings
 
 from .conftest import HOSTS, KEY
 
+pytestmark = pytest.mark.slow
 
-@pytest.mark.slow
+
 def test_every_way_to_get_a_table_reports_its_gaps(desk, caplog):  # noqa: F811
     desk.pool("--allow=*", "--no-mpi")
     desk.python("""

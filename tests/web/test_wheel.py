@@ -11,11 +11,12 @@ import pytest
 
 from penstock.cli.local.private_daemon import PrivateDaemon
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).parents[2]
 NOT_SOURCE = shutil.ignore_patterns(".*", "__pycache__", "build", "dist", "tests", "examples", "docs")
 
 
-@pytest.mark.slow
 @pytest.mark.long
 def test_the_wheel_serves_the_console_from_an_environment_of_its_own(tmp_path: Path) -> None:
     pip = [sys.executable, "-m", "pip", "--quiet", "--quiet", "--disable-pip-version-check"]

@@ -15,6 +15,8 @@ from penstock.client.jobs.comparing import digests_of
 from penstock.sources.modules import Source
 from penstock.testing.fixtures import broker as broker
 
+pytestmark = pytest.mark.slow
+
 WARNING = "was computed by other code"
 PRICES = """
 from penstock import task
@@ -75,7 +77,6 @@ def warnings(desk, text=READ, directory=".", **variables):
 
 
 @pytest.mark.long
-@pytest.mark.slow
 def test_every_way_of_reading_warns_once(desk):
     pytest.importorskip("pandas")
     write(desk)
@@ -91,7 +92,6 @@ def test_every_way_of_reading_warns_once(desk):
 
 
 @pytest.mark.long
-@pytest.mark.slow
 def test_only_the_modules_of_the_task_count(desk):
     write(desk)
     desk.pool("--tasks=shop.every")
@@ -108,7 +108,6 @@ def test_only_the_modules_of_the_task_count(desk):
 
 
 @pytest.mark.long
-@pytest.mark.slow
 def test_reused_and_bundled_results_do_not_warn(desk):
     versioned = PRICES.replace("QUEUE", "QUEUE, reuse=True, version='1'")
     write(desk, prices=versioned)
@@ -122,7 +121,6 @@ def test_reused_and_bundled_results_do_not_warn(desk):
 
 
 @pytest.mark.long
-@pytest.mark.slow
 def test_the_warning_outlasts_the_pool_and_a_restart_of_the_broker(tmp_path):
     with restartable_daemon() as daemon:
         desk = Desk(tmp_path, daemon)
@@ -142,7 +140,6 @@ def test_the_warning_outlasts_the_pool_and_a_restart_of_the_broker(tmp_path):
 
 
 @pytest.mark.long
-@pytest.mark.slow
 def test_a_user_who_may_only_push_is_warned_about_a_pool_that_may_only_pull(desk):
     write(desk)
     desk.write("daemon.toml", "[security]\nauth = true")

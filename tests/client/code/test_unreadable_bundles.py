@@ -10,6 +10,8 @@ import penstock
 from penstock.cli.local.processes import PENSTOCK
 from penstock.protocol.users.addresses import ADDRESS_FILE, LOGIN_FILE
 
+pytestmark = pytest.mark.slow
+
 MODEL = """
 import penstock
 
@@ -35,7 +37,6 @@ with penstock.connect() as client:
 
 
 @pytest.mark.long
-@pytest.mark.slow
 def test_jobs_fail_with_the_reason_and_later_jobs_with_the_same_code_run(desk):
     desk.write("daemon.toml", "[security]\nauth = true")
     desk.write("mine/model.py", MODEL)

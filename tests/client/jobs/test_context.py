@@ -12,6 +12,8 @@ import penstock
 from penstock.cli.main import run as command
 from penstock.client.jobs import context
 
+pytestmark = pytest.mark.slow
+
 request = ContextVar("request", default=("acme", 1))
 customer = ContextVar("customer", default=None)
 TASKS = sys.modules[__name__]
@@ -71,7 +73,6 @@ ENTRIES = {
 }
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("entry", ENTRIES)
 def test_the_context_reaches_the_job(broker, client, entry):
     ENTRIES[entry](client)
@@ -85,7 +86,6 @@ def test_the_options_of_the_caller_win(broker):
     assert job.result(0) == ("7", {"request": 2})
 
 
-@pytest.mark.slow
 def test_tenants_share_neither_results_nor_batches(broker):
     calls, batches = [], []
     for task, jobs in (reused, calls), (batched, batches):
@@ -97,7 +97,6 @@ def test_tenants_share_neither_results_nor_batches(broker):
     assert [job.result(0) for job in batches] == [["acme", "acme"], ["acme", "acme"], ["bolt"]]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("size", [0, 5_000, 2_000_000])
 def test_jobs_are_listed_and_cancelled_by_tenant(broker, client, size):
     for tenant in "acme", "bolt", "acme", "bolt":
@@ -108,7 +107,6 @@ def test_jobs_are_listed_and_cancelled_by_tenant(broker, client, size):
     assert client.jobs("work", tenant="bolt").wait(0) == {"done": 2}
 
 
-@pytest.mark.slow
 def test_a_thread_of_a_tenants_job_needs_the_context_of_that_job(broker, client):
     request.set(("bolt", 1))
     job = spawn.enqueue()
@@ -121,7 +119,6 @@ def test_a_thread_of_a_tenants_job_needs_the_context_of_that_job(broker, client)
     assert [info.describe().tenant for info in client.jobs("work")] == ["bolt", "bolt"]
 
 
-@pytest.mark.slow
 def test_a_job_that_is_debugged_has_its_tenant_without_a_hook_too(broker):
     with mock.patch("penstock.client.jobs.spec.hooks", []):
         job = whose.options(tenant="bolt").enqueue()
@@ -139,7 +136,6 @@ def test_a_wrong_hook_or_tenant_submits_nothing(client):
 
 
 @pytest.mark.long
-@pytest.mark.slow
 def test_the_calls_of_executors_get_the_context_of_their_submission(desk):
     desk.pool("--allow=*")
     desk.python("""

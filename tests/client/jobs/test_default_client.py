@@ -12,13 +12,14 @@ from kit.desk import restartable_daemon
 import penstock
 from penstock.testing import Broker
 
+pytestmark = pytest.mark.slow
+
 
 @penstock.task(queue="mail")
 def confirm(order: int) -> int:
     return order
 
 
-@pytest.mark.slow
 def test_threads_share_one_client_and_each_loop_has_its_own(broker):
     async def enqueue_and_wait():
         jobs = await asyncio.gather(confirm.aenqueue(1), confirm.options(priority=2).aenqueue(order=2))
@@ -34,7 +35,6 @@ def test_threads_share_one_client_and_each_loop_has_its_own(broker):
     assert confirm.enqueue(3).id == "mail/20"
 
 
-@pytest.mark.slow
 def test_the_default_client_follows_the_environment_and_can_be_replaced(monkeypatch):
     with Broker() as one, Broker() as two:
         monkeypatch.setenv("PENSTOCK_ENDPOINT", one.endpoints[0])
@@ -59,7 +59,6 @@ def test_the_habits_of_other_libraries_are_told_what_to_write():
         confirm.delay(7)
 
 
-@pytest.mark.slow
 def test_a_forked_process_connects_again(desk):
     done = desk.python("""
         import os, penstock, warnings
@@ -74,7 +73,6 @@ def test_a_forked_process_connects_again(desk):
 
 
 @pytest.mark.long
-@pytest.mark.slow
 @pytest.mark.parametrize("how", ["never started", "killed", "frozen"])
 def test_while_the_broker_is_down_all_threads_fail_soon_and_later_work_again(how):
     def waited_s(order):

@@ -9,6 +9,8 @@ import penstock
 from penstock import current_job, task
 from penstock.protocol.wire import pack_payload
 
+pytestmark = pytest.mark.slow
+
 state = {"factor": 1}
 
 
@@ -31,7 +33,6 @@ def first_factor():
     state["factor"] = 1
 
 
-@pytest.mark.slow
 def test_done_and_cancelled_jobs_run_again_with_their_options(broker, client):
     options = {"headers": {"a": "b"}, "priority": 3, "gpus": 1, "time_limit": 60, "key": "k"}
     jobs = scaled.options(**options).submit_many(client, [{"x": x} for x in (1, 2, 3)])
@@ -50,7 +51,6 @@ def test_done_and_cancelled_jobs_run_again_with_their_options(broker, client):
     assert (len(client.jobs("rerun", status="retried")), len(client.jobs("rerun", status="done"))) == (0, 5)
 
 
-@pytest.mark.slow
 def test_a_dead_job_keeps_its_steps_when_it_asks_for_more(broker, client):
     jobs = scaled.submit_many(client, [{"x": -1}, {"x": 2}], gather=(total, {}))
     broker.run_tasks("rerun", [scaled, total])
@@ -64,7 +64,6 @@ def test_a_dead_job_keeps_its_steps_when_it_asks_for_more(broker, client):
     assert jobs.gather.status() == "cancelled"
 
 
-@pytest.mark.slow
 def test_large_arguments_keep_their_small_values_until_the_queue_keeps_more(broker, client):
     calls = [{"x": 1}, {"x": 2, "weights": [0.5] * 10_000}, {"x": 3}]
     jobs = scaled.submit_many(client, calls)
@@ -92,7 +91,6 @@ def test_wrong_options_are_refused(client, options):
         scaled.submit_many(client, [{"x": 1}]).retry(**options)
 
 
-@pytest.mark.slow
 def test_the_command_line_retries_by_status_and_warns_of_missing_arguments(desk):
     queue, client = desk.queue, desk.client
     client.submit_many(queue, [{"seed": 1}, {"seed": 2, "weights": [0.5] * 200}, {"seed": float("inf")}], create=True)
@@ -110,7 +108,6 @@ def test_the_command_line_retries_by_status_and_warns_of_missing_arguments(desk)
     assert "--latest" in desk.penstock("job", "result", f"{queue}/0").stderr
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(8))
 def test_a_rerun_always_has_the_message_of_its_job_and_no_log_entry_leaks(seed):
     random, world = Random(seed), World()

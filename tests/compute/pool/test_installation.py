@@ -15,6 +15,8 @@ from kit.waiting import wait_for_log, wait_until
 from penstock.compute.pool import installation
 from penstock.protocol.version import VERSION
 
+pytestmark = pytest.mark.slow
+
 # ruff: noqa: F811
 
 OLD, NEW = "98.9.0", "98.10.0"  # As text, the new version would come first.
@@ -83,7 +85,6 @@ def package(shop):
     return shop.directory / "site/penstock"
 
 
-@pytest.mark.slow
 def test_a_pool_finishes_its_jobs_and_restarts_with_the_new_release(shop, package):
     log = shop.start("--ranks=2")
     crash_worker_and_restart(shop, log, lambda: upgrade_every_module(package))

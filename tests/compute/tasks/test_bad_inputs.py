@@ -6,6 +6,8 @@ from kit.waiting import wait_until
 import penstock
 from penstock.testing import Broker
 
+pytestmark = pytest.mark.slow
+
 DOWNLOADS = """
     import asyncio, os, time
     from penstock import task
@@ -74,7 +76,6 @@ def downloads(desk):
     return submit, count
 
 
-@pytest.mark.slow
 @pytest.mark.long_except("coroutine")
 @pytest.mark.parametrize("task", ["coroutine", "thread"])
 def test_dead_addresses_beside_a_long_download_stop_no_job_and_cost_no_process(desk, downloads, task):
@@ -92,7 +93,6 @@ def test_dead_addresses_beside_a_long_download_stop_no_job_and_cost_no_process(d
 
 
 @pytest.mark.long
-@pytest.mark.slow
 def test_last_attempts_wait_for_a_new_process_while_a_broken_worker_takes_other_jobs(desk, downloads):
     submit, count = downloads
     pid = submit("coroutine", "small").result(60)
@@ -112,7 +112,6 @@ def test_last_attempts_wait_for_a_new_process_while_a_broken_worker_takes_other_
 
 
 @pytest.mark.long_except("plain")
-@pytest.mark.slow
 @pytest.mark.mpi
 @pytest.mark.parametrize("options", ["", "ranks=2"], ids=["plain", "mpi"])
 def test_bad_inputs_that_good_jobs_have_followed_cost_no_new_process(desk, options):

@@ -8,6 +8,8 @@ from penstock.testing import Broker
 
 from .test_batches import write_task
 
+pytestmark = pytest.mark.slow
+
 STORE = "return [ValueError('bad row')] * len(jobs) if {'n': 5} in jobs else [job['n'] for job in jobs]"
 ROWS = [{"n": n} for n in range(40)]
 
@@ -29,7 +31,6 @@ def test_the_test_broker_runs_last_attempts_alone_after_a_whole_list_has_failed(
     assert sizes == [8, 8, *[1] * 8]
 
 
-@pytest.mark.slow
 @pytest.mark.mpi
 @pytest.mark.long_except("plain")
 @pytest.mark.parametrize("kind", ["plain", "mpi"])
@@ -45,7 +46,6 @@ def test_another_pool_knows_that_a_job_has_failed_with_its_whole_list(desk, kind
     assert [job.offset for job in jobs if job.status() == "dead"] == [5]
 
 
-@pytest.mark.slow
 def test_jobs_with_one_attempt_run_once_and_say_that_they_shared_a_call(desk):
     write_task(desk, "plain", "batch=4", "open('runs', 'a').write('.' * len(jobs))", STORE.replace("5", "0"))
     desk.client.create_queue(desk.queue)
@@ -56,7 +56,6 @@ def test_jobs_with_one_attempt_run_once_and_say_that_they_shared_a_call(desk):
     assert (desk.directory / "runs").stat().st_size == len(jobs)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("options", "done"), [({}, 3), ({"rate": "1/h"}, 1)], ids=["free", "limited"])
 def test_an_idle_pool_asks_for_jobs_and_warns_if_it_leaves_some(desk, options, done):
     write_task(desk, "plain", "batch=True", STORE)

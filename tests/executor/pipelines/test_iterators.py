@@ -5,13 +5,14 @@ import pytest
 import penstock
 from penstock.testing.fixtures import broker as broker
 
+pytestmark = pytest.mark.slow
+
 
 @penstock.task(queue="iterated")
 def child(value=None):
     return value
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("form", [list, iter])
 def test_every_job_waits_for_its_parents(broker, form):
     client = broker.connect()

@@ -15,6 +15,8 @@ from pathlib import Path
 import pytest
 from kit.function_pool import function_pool
 
+pytestmark = pytest.mark.slow
+
 HERE = Path(__file__).parent
 SOURCES = Path(sys.prefix) / "sources"  # see the Makefile
 OWN_TESTS = Path(sysconfig.get_path("stdlib"), "test")
@@ -25,7 +27,6 @@ ROUNDS = 3  # these tests sleep for fractions of a second, so a busy machine may
 
 
 @pytest.mark.long
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("project", "folder", "words"),
     [
@@ -47,7 +48,6 @@ def test_the_tests_of_other_executors_pass(project: str, folder: str, words: lis
 
 
 @pytest.mark.long
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("project", "part"),
     # As one case, the tests of the standard library can exceed the time limit of a test on a busy machine.

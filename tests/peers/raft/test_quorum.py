@@ -8,10 +8,11 @@ from hypothesis import strategies as st
 
 from penstock.peers.raft import quorum
 
+pytestmark = pytest.mark.slow
+
 voters_and = st.lists(st.integers(1, 9), min_size=1, max_size=7, unique=True)
 
 
-@pytest.mark.slow
 @given(voters_and, st.dictionaries(st.integers(1, 12), st.integers(0, 6)))
 def test_reached_is_the_highest_number_that_every_member_of_some_majority_has(
     voters: list[int], numbers: dict[int, int]
@@ -22,7 +23,6 @@ def test_reached_is_the_highest_number_that_every_member_of_some_majority_has(
     )
 
 
-@pytest.mark.slow
 @given(voters_and, st.dictionaries(st.integers(1, 12), st.booleans()))
 def test_a_vote_is_decided_when_no_missing_vote_can_change_it(voters: list[int], votes: dict[int, bool]) -> None:
     open_votes = sum(1 for voter in voters if voter not in votes)
@@ -31,7 +31,6 @@ def test_a_vote_is_decided_when_no_missing_vote_can_change_it(voters: list[int],
     assert quorum.decide_vote(voters, votes) == (outcomes.pop() if len(outcomes) == 1 else None)
 
 
-@pytest.mark.slow
 @given(voters_and)
 def test_two_majorities_share_a_node_even_if_one_voter_was_added_or_removed(voters: list[int]) -> None:
     for other in ([*voters, 10], voters[1:]):
