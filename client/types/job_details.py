@@ -1,13 +1,12 @@
 """The result types of `Job.describe`."""
 
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
 
 from ...common.errors import NotFound, ProtocolError
 from ...protocol import values
-from ...protocol.headers import COMMAND, FROM, select_user_headers
+from ...protocol.headers import COMMAND, select_user_headers
 from ...protocol.job_needs import Needs
 from ...protocol.job_status import JobStatus, status_in
 from ...protocol.reuse import INPUTS, SAVED_TYPES
@@ -223,8 +222,6 @@ class JobDetails:
         optional_fields = (
             "submitter", "submitted_ms", "leased_ms", "started_ms", "ended_ms", "reason", "retried_as", "owner", "text",
         )  # fmt: skip
-        # A job that is done no longer has all its headers.
-        is_bare = not body["task"] and FROM not in body["headers"] and body["status"] != JobStatus.DONE
         return cls(
             id=id,
             status=status_in(body),
@@ -251,7 +248,7 @@ class JobDetails:
             code=body["code"] or None,
             trace_id=trace_id(body["headers"]),
             size=body["size"],
-            arguments=arguments_of(body["body"], is_bare),
+            arguments=value_of(body["body"]),
             history=tuple(JobStep(**step) for step in body["history"]),
             runs=tuple(map(JobRun.from_body, body["runs"])),
             dependents=tuple(array_id(name, [(first, count)]) for name, first, count in body["dependents"]),
@@ -261,18 +258,6 @@ class JobDetails:
 
 def _decode_line(line: str | bytes) -> str:
     return line.decode(errors="replace") if isinstance(line, bytes) else line
-
-
-def arguments_of(data: bytes | None, is_bare: bool) -> Any:
-    """Decode a job's arguments, or return the body of a plain message unchanged.
-
-    `is_bare` says that no header marks the body as a job's. Text is then a message, although b"7" also decodes as 55.
-    """
-    if is_bare and data:
-        with suppress(UnicodeDecodeError):
-            if data.decode().isprintable():
-                return data
-    return value_of(data)
 
 
 def value_of(data: bytes | None) -> Any:

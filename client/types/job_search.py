@@ -9,7 +9,7 @@ from ...common.units import Moment
 from ...protocol.job_status import began_ms
 from ...protocol.message_options import PROPERTIES
 from .calls import parse_called
-from .job_details import JobRun, arguments_of, mask_environment, value_of
+from .job_details import JobRun, mask_environment, value_of
 from .job_ids import array_id, parse_id, spans_of
 from .moments import past_ms
 from .older_pickles import load_older_pickles
@@ -156,7 +156,7 @@ class JobRow:
             **{f"{name}_at": body[f"{name}_ms"] / 1000 if body.get(f"{name}_ms") else None for name in time_fields},
             **{name: body.get(name) or None for name in copied_fields if name != "progress"},
             progress=body.get("progress"),
-            arguments=mask_environment(body.get("task"), arguments_of(body.get("body"), "is_bare" in body)),
+            arguments=mask_environment(body.get("task"), value_of(body.get("body"))),
             code=body.get("code"),
             has_all_arguments=not body.get("is_cut"),
             dead_offset=body.get("dead_offset"),
