@@ -50,7 +50,7 @@ def check_same_task_of_key(queue: str, header: Mapping[str, Any] | None, offset:
     if other_task and not _is_same_task(task, other_task):
         raise InvalidArgument(
             f"this key of once has submitted job {queue}/{offset}, whose task is {other_task} and not {task}",
-            f'give each job its own key, as in once=f"{task}-{{number}}"',
+            f"give each job its own key, such as {task}-17",
         )
 
 
