@@ -158,6 +158,7 @@ def test_an_allocation_that_no_list_has_counts_as_long_as_nobody_says_that_it_ha
     assert re.match(r"slurm has not listed sim/\w+ for \d+ min, but does not say that its job \d has ended", text), text
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_an_agent_that_dies_at_any_moment_leaves_nothing_behind_that_the_next_one_does_not_find(
     client: Client, slurm: FakeSlurm, monkeypatch: pytest.MonkeyPatch

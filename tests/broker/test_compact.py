@@ -28,6 +28,7 @@ def crashed(tmp_path):
         return shutil.copytree(store.directory, tmp_path / "crashed", ignore=shutil.ignore_patterns("reserve"))
 
 
+@pytest.mark.long_except("False")
 @pytest.mark.slow
 @pytest.mark.parametrize("is_clean", [False, True])
 def test_rule_7_a_compacted_node_keeps_its_data_its_identity_and_its_count_of_writes(crashed, tmp_path, is_clean):

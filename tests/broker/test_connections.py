@@ -210,6 +210,7 @@ def test_replies_to_clients_that_have_gone_are_counted(daemon: PrivateDaemon) ->
 # -- strangers --------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("impatient", ["tcp"], indirect=True)  # strangers use plain sockets
 def test_who_says_no_hello_in_time_is_disconnected_and_others_stay(impatient: PrivateDaemon) -> None:
     before = counter(impatient, "closed_connections")
@@ -339,7 +340,7 @@ def test_a_client_that_does_not_read_is_paused_then_disconnected(impatient: Priv
     wait_for_log(impatient.log, "did not read its replies")
 
 
-@pytest.mark.long_except("ipc")
+@pytest.mark.long
 def test_a_slow_reader_gets_everything(impatient: PrivateDaemon) -> None:
     with RawClient(impatient.endpoint, hwm=1) as slow:
         slow.hello()

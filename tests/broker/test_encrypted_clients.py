@@ -155,7 +155,7 @@ def test_a_client_without_a_key_hears_that_it_needs_one(daemon: PrivateDaemon) -
     assert "penstock login ADDRESS" in caught.value.hint
 
 
-@pytest.mark.long_except("tcp")
+@pytest.mark.long
 def test_a_client_with_a_key_hears_that_a_daemon_has_no_users(login: Token) -> None:
     with PrivateDaemon() as plain:
         with pytest.raises(Unauthenticated, match="has no users"):
@@ -164,6 +164,7 @@ def test_a_client_with_a_key_hears_that_a_daemon_has_no_users(login: Token) -> N
             penstock.connect(plain.endpoint, "ana", "a password")
 
 
+@pytest.mark.long_except("tcp")
 def test_a_client_tells_nothing_to_a_daemon_with_another_key(login: Token) -> None:
     """Somebody listens where the broker was, and waits for what clients say."""
     context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()

@@ -19,6 +19,7 @@ def socket(tmp_path: Path) -> Iterator[Path]:
     os.umask(before)
 
 
+@pytest.mark.long_except("-384")
 @pytest.mark.parametrize(("settings", "mode"), [("[security]\nauth = true\n", 0o666), ("", 0o600)])
 def test_all_accounts_may_connect_if_a_client_needs_a_key(socket: Path, settings: str, mode: int) -> None:
     with PrivateDaemon(settings, listen=f"ipc://{socket}"):

@@ -341,6 +341,7 @@ def test_a_call_waits_for_its_job_and_is_never_appended_twice(world: World, ana:
     assert not list(world.node.context.state.queues["jobs"].outcomes.after(0))
 
 
+@pytest.mark.long_except("now and then")
 @pytest.mark.slow
 def test_calls_do_not_push_out_the_answers_to_other_requests(world: World, ana: Client) -> None:
     """A client may have WINDOW requests without a reply, and any number of calls between them."""

@@ -144,6 +144,7 @@ def test_the_journal_of_later_data_is_not_put_behind_a_restored_backup(node: Nod
     assert (crashed / f"{JOURNAL}.unused").read_bytes() == kept
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_a_missing_journal_is_named_and_can_be_given_up(node: Node, tmp_path: Path) -> None:
     node.write(b"one")
@@ -198,7 +199,7 @@ SPOILED = {
 }
 
 
-@pytest.mark.long_except("emptied")
+@pytest.mark.long
 @pytest.mark.slow
 @pytest.mark.parametrize("how", SPOILED)
 def test_a_journal_that_is_not_whole_is_refused_and_nothing_changes(node: Node, tmp_path: Path, how: str) -> None:

@@ -95,7 +95,7 @@ def test_a_misspelt_argument_does_not_wait_for_a_busy_pool(other):
     assert (lab.dead, lab.refused) == (1, {1: 1})
 
 
-@pytest.mark.long_except("options0")
+@pytest.mark.long
 @pytest.mark.parametrize("options", [*QUEUE_KINDS, {"fair_by": "tenant", "max_leased_per_tenant": 100}])
 def test_many_refused_jobs_hide_no_job_that_the_pool_can_run(options):
     lab = Deploy({"a": OLD, "b": NEW}, **options)
@@ -205,6 +205,7 @@ def test_a_task_that_wants_to_run_again_in_half_a_second_refuses_nothing():
     assert 400 <= lab.run(until=lambda: lab.is_running("a")) <= 700
 
 
+@pytest.mark.long
 def test_the_primary_forgets_refusals_beyond_its_limit_and_loses_no_job(monkeypatch):
     monkeypatch.setattr(refusals, "RANGES_MAX", 20)
     monkeypatch.setattr(refusals, "VERSIONS_MAX", 10)

@@ -275,6 +275,7 @@ def test_the_next_due_time_is_known_although_due_messages_are_not_taken(due: int
     assert len(woken) <= 3
 
 
+@pytest.mark.long_except("due_ms")
 @pytest.mark.slow
 @pytest.mark.parametrize("field", ["due_ms", "expires_ms"])
 def test_times_of_removed_messages_do_not_pile_up(field: str) -> None:

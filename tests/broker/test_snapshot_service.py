@@ -138,6 +138,7 @@ def replica(tmp_path: Path) -> Iterator[Replica]:
     made.store.close()
 
 
+@pytest.mark.long
 def test_rule_21_a_hundred_megabytes_arrive_while_the_sender_serves_clients(primary: Primary, replica: Replica) -> None:
     primary.fill(MIB // 2, 200)
     expected = checkpoint.digest(primary.model())

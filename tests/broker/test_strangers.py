@@ -63,6 +63,7 @@ def connect_s(token: Token) -> float:
     return time.monotonic() - start_s
 
 
+@pytest.mark.long
 def test_who_chooses_the_routing_id_of_the_next_connection_does_not_end_the_daemon(
     daemon: PrivateDaemon, admin: Token, eve: Token, stranger: Token
 ) -> None:

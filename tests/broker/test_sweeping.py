@@ -99,6 +99,7 @@ def test_sweeping_continues_after_a_restart(checkpoints: int, clean: bool) -> No
     assert not [key for key in world.disk.tables["cells"] if key[:1] in (b"i", b"l")]
 
 
+@pytest.mark.long_except("delete")
 @pytest.mark.slow
 @pytest.mark.parametrize("verb", ["delete", "purge"])
 def test_many_deletions_cause_a_checkpoint_before_it_becomes_long(monkeypatch: pytest.MonkeyPatch, verb: str) -> None:

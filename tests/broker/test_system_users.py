@@ -138,6 +138,7 @@ def look(directory):
     return running(directory, [*PENSTOCK, "look", "study", "web", "--listen=127.0.0.1:0"], "http://")
 
 
+@pytest.mark.long_except("local_executor")
 @needs_second_user
 @pytest.mark.parametrize(
     "start", [serve, up, up_with_users, cluster, cluster_without_keys, local_executor, cluster_executor, look,
@@ -181,6 +182,7 @@ def test_a_listed_user_is_served_and_others_are_told_the_remedies(open_directory
         assert "'who-has-left', but this machine has no such account" in wait_for_log(port.log, f"but not {USER}")
 
 
+@pytest.mark.long
 @needs_second_user
 def test_a_closed_socket_file_is_named_as_the_cause(open_directory):
     os.umask(0o022)

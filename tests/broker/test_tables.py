@@ -359,6 +359,7 @@ def test_rows_of_megabytes_are_read_a_few_at_a_time(tmp_path: Path) -> None:
     store.close()
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_a_request_with_an_id_is_carried_out_once(world: World, client: Client) -> None:
     """Also if another client repeats it, after a restart."""

@@ -151,7 +151,7 @@ class Town(Office):
         return {name: value for name, value in args.items() if name in kinds}
 
 
-@pytest.mark.long_except("admin")
+@pytest.mark.long
 @pytest.mark.parametrize("who", ["admin", "member"])
 def test_what_takes_longer_in_a_large_state_is_counted_as_work(who: str) -> None:
     towns = [Town(FEW), Town(MANY)]

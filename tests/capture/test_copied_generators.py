@@ -48,6 +48,7 @@ def assert_repetitions_fail(results, errors):
     assert all("copies of the generator" in error for error in errors), errors
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("setup", "is_module"),
     [

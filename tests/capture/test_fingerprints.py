@@ -197,6 +197,7 @@ def test_a_call_runs_if_its_query_may_read_a_global_that_is_not_sent_with_it():
         Fingerprint(study["g"], SCOPE)
 
 
+@pytest.mark.long_except("1")
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_a_program_that_is_edited_at_random_never_gets_a_stale_result(seed, tmp_path, monkeypatch):

@@ -91,6 +91,7 @@ def test_enums_named_tuples_and_exceptions_of_the_script(same):
     """)
 
 
+@pytest.mark.long
 def test_single_dispatch_in_the_script(same):
     same("""
         from functools import singledispatch, singledispatchmethod

@@ -137,6 +137,7 @@ def test_an_edit_counts_only_once_autoreload_has_reloaded_the_module(cell, tmp_p
     cell("pool.shutdown()")
 
 
+@pytest.mark.long
 def test_progress_is_one_line_that_the_notebook_updates(cell):
     shown = cell("""
         import penstock

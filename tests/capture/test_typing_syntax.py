@@ -188,7 +188,7 @@ if sys.version_info >= (3, 15):
     SCRIPTS["lazy-imports"] = LAZY_IMPORTS, {"model.py": LAZY_MODULE, "rates.py": "RATE = 3"}
 
 
-@pytest.mark.long_except("lazy-")
+@pytest.mark.long
 @pytest.mark.parametrize(("script", "files"), SCRIPTS.values(), ids=SCRIPTS)
 def test_a_script_gives_the_same_answer_and_a_study_reuses_it(same, script, files):
     same(script, files)

@@ -245,6 +245,7 @@ def test_the_files_that_polars_and_pyarrow_open_without_python_code_count(desk):
     assert runs.values == {"in_sql": 2, "mapped": 2, "opened": 2}
 
 
+@pytest.mark.long
 def test_an_idle_import_and_a_child_that_has_exited_leave_other_calls_checked(desk):
     source = """
         import os, sqlite3

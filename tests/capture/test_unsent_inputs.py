@@ -65,6 +65,7 @@ def run(desk, allowed, options, *arguments):
     return outcomes
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("allowed", "options"), [("model", ""), pytest.param("*", "pickled=True", marks=pytest.mark.long)]
 )

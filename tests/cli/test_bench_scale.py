@@ -62,6 +62,7 @@ def test_the_figures_of_all_queues_cost_processor_time(setting: Setting) -> None
     assert all(row[column] > 0 for column in scale_cases.COLUMNS["overview"])
 
 
+@pytest.mark.long
 def test_the_demand_of_many_jobs_costs_processor_time(setting: Setting) -> None:
     row = scale_cases.measure_demand(setting)
     assert row["made"] == 600

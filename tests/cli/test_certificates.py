@@ -19,6 +19,7 @@ pytestmark = pytest.mark.slow
 CERTIFICATES = Path(__file__).parent / "certificates"
 
 
+@pytest.mark.long
 def test_a_renewed_certificate_is_read_on_sighup_and_a_damaged_one_is_not_used(tmp_path: Path) -> None:
     file = tmp_path / "tls.pem"
     shutil.copy(CERTIFICATES / "old.pem", file)

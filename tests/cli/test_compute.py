@@ -72,6 +72,7 @@ def test_a_detached_pool_works_shows_in_status_and_stops(
     assert shell("pool", "stop", "forecast", *state).returncode == 3
 
 
+@pytest.mark.long
 def test_log_without_detach_is_usage(shell: Any) -> None:
     assert shell("pool", "start", "--log", "x").returncode == 2
 
@@ -103,6 +104,7 @@ def test_the_demo_loses_no_forecast_when_its_primary_is_killed(shell):
     assert float(re.search(r"The largest difference is (\S+)\.", done.stdout)[1]) < 1e-9
 
 
+@pytest.mark.long
 def test_a_terminated_demo_leaves_neither_folder_nor_process(shell: Any, tmp_path: Path) -> None:
     process = subprocess.Popen(
         [sys.executable, "-m", "penstock.cli", "demo", "forecast", "--jobs", "500000"],
@@ -158,6 +160,7 @@ def test_rounds_of_the_benchmark_give_medians_and_the_worst(shell: Any) -> None:
     assert 0 < row["p50_ms"] <= row["worst_ms"]
 
 
+@pytest.mark.long
 def test_the_benchmark_leaves_no_queue_behind(shell: Any) -> None:
     shell.ok("bench", "--cases", "publish", "--messages", "1000")
     assert not [item for item in shell.json("queue", "list") if item["name"].startswith("bench-")]

@@ -24,6 +24,7 @@ def report_pool(client, host, **fields):
     client._run(operations.ask("pool_report", host=host, **fields))
 
 
+@pytest.mark.long
 def test_a_host_is_drained_by_its_address_and_by_the_name_with_which_it_has_joined():
     with PrivateCluster(1, "auth = true") as cluster:
         (login,) = wait_until(lambda: [*cluster.folder.glob("node-*/data/admin.login")], "there is a password")

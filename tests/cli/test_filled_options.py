@@ -108,6 +108,7 @@ def test_a_row_that_lacks_the_value_is_refused(option, table, error):
         dry_run(option, *TABLE, "s", "{a}", table=table)
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_each_command_gets_its_own_values_and_is_resumed_by_them(shell, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)

@@ -25,6 +25,7 @@ def warnings_of(run):
     return done.stderr
 
 
+@pytest.mark.long
 def test_health_names_a_replica_with_a_slow_disk():
     with a_folder() as folder, SlowCluster(folder) as cluster:
         cluster.whole()

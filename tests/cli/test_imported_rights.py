@@ -19,6 +19,7 @@ def read_token(daemon: PrivateDaemon) -> str:
     return str(node_token(daemon.data, daemon.data / "curve.key_secret"))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_of_last_release", [False, pytest.param(True, marks=pytest.mark.long)])
 def test_an_import_keeps_the_rights_of_jobs_and_schedules(is_of_last_release: bool) -> None:
     with PrivateDaemon(USERS) as source, PrivateDaemon(USERS) as target:

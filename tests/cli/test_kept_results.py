@@ -129,6 +129,7 @@ def test_arrays_survive_an_export(shell):
         assert client.job_array("study/0-3").statuses() == {"expired": 4}
 
 
+@pytest.mark.long
 def test_users_keep_only_results_that_they_may_read():
     def keep(client, first, **args):
         return client._run(_request("job_keep", {"queue": "study", "jobs": [[first, 2]], **args}, None))
@@ -193,6 +194,7 @@ def test_the_age_for_reuse_does_not_delete_results():
         assert (info.result_ttl_ms, info.keep_results) == (2 * 86_400_000, 1 << 30)
 
 
+@pytest.mark.long
 def test_an_export_keeps_which_rule_each_queue_has(shell):
     rules = {
         "a": {},
@@ -209,6 +211,7 @@ def test_an_export_keeps_which_rule_each_queue_has(shell):
             assert [client.describe(name).keep_results for name in rules] == [1 << 30, None, None, 1 << 30]
 
 
+@pytest.mark.long
 def test_a_declared_ttl_of_one_day_deletes_although_the_queue_exists(tmp_path):
     with PrivateDaemon(folder=tmp_path) as daemon, penstock.connect(daemon.endpoint) as client:
         client.create_queue("in_code"), client.create_queue("in_file"), client.create_queue("other")

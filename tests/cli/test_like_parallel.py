@@ -111,6 +111,7 @@ def test_an_output_arrives_while_later_jobs_are_still_running(files):
     assert shell(files, line)[:2] == (0, b"2\n")
 
 
+@pytest.mark.long
 def test_a_forgotten_list_is_refused(files):
     code, _, stderr = shell(files, f"ls | {job_run(files, '--dry-run')} touch {{}}.done")
     assert (code, b"--each-line -" in stderr) == (2, True)
@@ -140,6 +141,7 @@ def test_a_table_of_the_largest_size_is_submitted_in_little_memory(desk):
     os.remove(desk.directory / "big.csv")
 
 
+@pytest.mark.long
 def test_a_process_substitution_finishes_and_a_killed_background_process_is_reported(files):
     run = job_run(files, "--wait")
     assert shell(files, f"{run} bash -c 'seq 300000 | tee >(sort -nr | sed -n 1p >&2) >/dev/null'")[2] == b"300000\n"

@@ -85,6 +85,7 @@ def call_shell(client, script):
     return client.submit("functions", body, task="penstock.function")
 
 
+@pytest.mark.long
 def test_only_the_commands_of_admins_have_the_key(tmp_path):
     with start(tmp_path, *UP) as (admin, ana, _):
         admin.configure("commands", max_failures=1)

@@ -61,6 +61,7 @@ def with_openpyxl(path, names, rows, rng, locale):
     book.save(path)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("write", [with_csv, with_openpyxl, with_pandas])
 def test_each_cell_arrives_with_its_value_or_the_file_is_refused(tmp_path, write):
     refused = 0

@@ -22,6 +22,7 @@ def test_mistakes_in_python_get_the_remedy(desk):
     """)
 
 
+@pytest.mark.long
 def test_the_other_form_of_wait_gets_the_remedy(desk):
     assert "--wait 1m" in desk.penstock("job", "result", "a/0", "--wait", code=2).stderr
     assert "--wait --timeout 5s" in desk.penstock("job", "submit", "a", "{}", "--wait", "5s", code=2).stderr
@@ -35,6 +36,7 @@ def test_a_notice_of_a_local_run_is_refused_with_its_cause(desk, destination):
     assert "--notify needs a broker" in done.stderr
 
 
+@pytest.mark.long_except("log_level = 'info'")
 @pytest.mark.parametrize("settings", ["log_level = 'info'", "[node]\nlog_levl = 'info'", "[node]\nunknown = 1"])
 def test_an_error_in_a_file_names_the_setting_and_not_the_option(desk, settings):
     desk.write("wrong.toml", settings)
@@ -43,6 +45,7 @@ def test_an_error_in_a_file_names_the_setting_and_not_the_option(desk, settings)
     assert "--log-level" not in errors
 
 
+@pytest.mark.long
 def test_the_output_ends_with_the_failed_commands(desk):
     desk.write("north", "END")
     desk.write("far south", "cut")

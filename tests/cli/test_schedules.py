@@ -48,6 +48,7 @@ def test_the_next_times_of_a_cron_line_are_shown(shell: Any, queue: str) -> None
     assert shell("schedule", "run", "weekly").returncode == 2
 
 
+@pytest.mark.long
 def test_what_is_wrong_is_usage_and_named(shell: Any, queue: str) -> None:
     for words, named in (
         (["--cron", "0 25 * * *"], "its hour is '25'"),

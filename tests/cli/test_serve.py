@@ -99,7 +99,7 @@ def serve(start: Start, data: Path, *words: str) -> tuple[Running, str]:
     return run, wait_endpoint(data / "endpoint", run.process, run.log)
 
 
-@pytest.mark.long_except("15")
+@pytest.mark.long
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_a_signal_ends_the_daemon_cleanly(start: Start, tmp_path: Path, number: int) -> None:
     run, endpoint = serve(start, tmp_path / "data")

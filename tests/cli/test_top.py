@@ -220,6 +220,7 @@ ON, OFF = "\x1b[?1049h", "\x1b[?1049l"  # the screen beside the one of the shell
 SHOW_CURSOR, WRAP = "\x1b[?25h", "\x1b[?7h"
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_keys_work_at_a_terminal_which_is_restored(shell: Any, queue_name: str) -> None:
     with Window([*PENSTOCK, "top"], {"PENSTOCK_ENDPOINT": shell.endpoint}) as window:
@@ -236,6 +237,7 @@ def test_keys_work_at_a_terminal_which_is_restored(shell: Any, queue_name: str) 
         assert window.modes == window.modes_before
 
 
+@pytest.mark.long_except("15")
 @pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_a_signal_restores_the_terminal(shell: Any, number: int) -> None:

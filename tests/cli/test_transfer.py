@@ -152,6 +152,7 @@ def test_an_import_into_a_cluster_with_these_names_changes_nothing(exported: str
     there.ok("table", "delete", "menu", "--yes")
 
 
+@pytest.mark.long
 def test_a_file_that_was_cut_off_creates_nothing(exported: str, here: Here) -> None:
     lines = exported.splitlines(keepends=True)
     for cut in ("".join(lines[:-1]), exported[: len(exported) // 2]):
@@ -190,6 +191,7 @@ def test_what_ends_with_a_lease_is_not_exported(empty: PrivateDaemon) -> None:
         assert "mailbox" not in Shell("").ok("export", str(empty.data))
 
 
+@pytest.mark.long
 def test_an_interrupted_import_can_be_repeated(
     source: PrivateDaemon, exported: str, target: PrivateDaemon, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -330,6 +332,7 @@ def test_names_and_options_are_checked_before_anything_is_created(exported, empt
         assert client.list_queues() == []
 
 
+@pytest.mark.long
 def test_an_imported_queue_keeps_its_incarnation(exported: str, target: PrivateDaemon) -> None:
     def find_incarnation(export: str) -> str:
         records = map(json.loads, export.splitlines())

@@ -63,6 +63,7 @@ def up(tmp_path: Path) -> Iterator[Start]:
         process.wait()
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_up_from_its_first_start_to_the_second_ctrl_c(up: Start, tmp_path: Path) -> None:
     (tmp_path / "random.py").write_text("raise RuntimeError('this is not the random of Python')\n")

@@ -34,6 +34,7 @@ def jobs(client: penstock.Client, queue: str) -> penstock.JobArray:
     return client.job_array(jobs.id)
 
 
+@pytest.mark.long_except("0]")
 @pytest.mark.parametrize("held_bytes", [0, 1 << 20])
 def test_outcomes_come_in_order_or_as_the_jobs_ended(
     jobs: penstock.JobArray, monkeypatch: pytest.MonkeyPatch, held_bytes: int

@@ -75,6 +75,7 @@ async def not_(so: Coroutine[Any, Any, bool]) -> bool:
     return not await so
 
 
+@pytest.mark.long_except("asyncio")
 def test_what_is_cancelled_at_any_step_leaves_a_client_that_works(with_client: Play) -> None:
     async def play(client: AsyncClient, queue: str) -> None:
         producer, watch = await client.producer(queue), await client.watch("schedule.*")
@@ -100,6 +101,7 @@ def test_what_is_cancelled_at_any_step_leaves_a_client_that_works(with_client: P
     with_client(play)
 
 
+@pytest.mark.long_except("asyncio")
 def test_waits_that_are_cancelled_free_their_places_at_the_daemon(with_client: Play) -> None:
     async def play(client: AsyncClient, queue: str) -> None:
         job = await client.submit(queue, 3)

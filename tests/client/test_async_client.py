@@ -134,7 +134,7 @@ def test_a_consumer_is_stopped_from_a_thread_and_from_a_task(with_client: Play) 
 # -- many tasks --------------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.long_except("asyncio")
+@pytest.mark.long
 @pytest.mark.slow
 def test_many_tasks_share_a_client(with_client: Play) -> None:
     tasks, each = 30, 10
@@ -159,6 +159,7 @@ def test_many_tasks_share_a_client(with_client: Play) -> None:
     with_client(play)
 
 
+@pytest.mark.long_except("asyncio")
 @pytest.mark.slow
 def test_answers_find_the_tasks_that_asked(run: Run, fake: FakeDaemon) -> None:
     fake.handle = lambda request: ("ok", dict(request.args), None)
@@ -180,7 +181,7 @@ def test_answers_find_the_tasks_that_asked(run: Run, fake: FakeDaemon) -> None:
 # -- jobs, topics, the rest --------------------------------------------------------------------------------------------
 
 
-@pytest.mark.long_except("asyncio")
+@pytest.mark.long
 @pytest.mark.slow
 def test_jobs_are_submitted_called_and_gathered(with_client: Play) -> None:
     async def play(client: AsyncClient, queue: str) -> None:

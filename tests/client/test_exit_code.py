@@ -129,7 +129,7 @@ def test_a_script_with_lost_messages_fails(run: Run, program: str) -> None:
     assert "Traceback" not in end.stderr
 
 
-@pytest.mark.long_except("taken ids")
+@pytest.mark.long
 @pytest.mark.parametrize("program", SUCCESSES.values(), ids=SUCCESSES)
 def test_a_script_that_has_lost_nothing_unseen_succeeds(run: Run, program: str) -> None:
     end = run(program)

@@ -153,6 +153,7 @@ def test_a_job_for_a_queue_that_does_not_exist_yet_is_told_who_creates_it(client
         client.submit("no-pool-yet", {"x": 1})
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_a_call_survives_a_daemon_that_is_killed(own_daemon: Any) -> None:
     with penstock.connect(own_daemon.endpoint, retry_for=30) as client:

@@ -179,6 +179,7 @@ def test_explain_returns_why_a_job_does_not_run(client: penstock.Client, queue: 
     assert "behind" in codes
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_a_submit_whose_reply_was_lost_is_done_once(own_daemon: Any) -> None:
     """A client asks again, with the same sequence: whether its first asking was carried out or not, one job is made."""

@@ -82,7 +82,7 @@ CHANGES = {
 }
 
 
-@pytest.mark.long_except("thread")
+@pytest.mark.long
 @pytest.mark.parametrize("changer", CHANGES)
 def test_rows_may_be_changed_while_the_call_waits(own_daemon, changer):
     program = """
@@ -94,6 +94,7 @@ def test_rows_may_be_changed_while_the_call_waits(own_daemon, changer):
     run(own_daemon, CHANGES[changer] + program)
 
 
+@pytest.mark.long
 def test_borrowed_arrays_mix_with_copied_and_spilled_ones(own_daemon):
     program = """
     for n in 1, 2, 3, 5:
@@ -104,6 +105,7 @@ def test_borrowed_arrays_mix_with_copied_and_spilled_ones(own_daemon):
     run(own_daemon, program)
 
 
+@pytest.mark.long
 def test_another_asyncio_task_may_change_the_rows_while_the_call_waits(own_daemon):
     program = """
     async def main():

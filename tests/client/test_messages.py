@@ -508,6 +508,7 @@ def test_nothing_is_lost_or_done_twice_when_the_daemon_is_killed(own_daemon: Any
         assert (info.ready, info.leased, info.done) == (0, 0, 3000)
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_a_wait_outlives_the_daemon(own_daemon: Any) -> None:
     with penstock.connect(own_daemon.endpoint, retry_for=LIMIT_S) as client:
@@ -525,6 +526,7 @@ def test_a_wait_outlives_the_daemon(own_daemon: Any) -> None:
             got[0].ack()
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_a_receipt_that_is_waited_for_too_short_may_still_come_true(own_daemon: Any) -> None:
     with penstock.connect(own_daemon.endpoint, retry_for=LIMIT_S) as client:

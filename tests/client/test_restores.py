@@ -170,6 +170,7 @@ def test_watches_and_mirrors_read_the_table_again(site, writes):
         wait_until(lambda: dict(mirror) == dict(local) == wanted, "the mirrors", 20)
 
 
+@pytest.mark.long
 def test_handles_survive_an_export_and_an_import(site):
     job, array = site.client.submit("q", "one"), site.client.submit_many("q", [1, 2])
     finish(site.client)

@@ -74,7 +74,7 @@ WAYS = {
 }
 
 
-@pytest.mark.long_except("ack", "transaction")
+@pytest.mark.long_except("ack")
 @pytest.mark.parametrize("way", WAYS)
 def test_a_full_queue_slows_the_service_and_loses_nothing(client, service, queue, prepare, caplog, way):
     out = prepare(100, max_messages=10)
@@ -440,7 +440,7 @@ def press_ctrl_c(consumer):
     raise KeyboardInterrupt
 
 
-@pytest.mark.long_except("stop")
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("end", "error"), [(penstock.Consumer.stop, penstock.Timeout), (press_ctrl_c, KeyboardInterrupt)]
 )

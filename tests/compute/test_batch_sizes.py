@@ -171,7 +171,7 @@ def test_calls_that_run_out_of_memory_become_rare():
         assert median(call.jobs for call in calls) >= 50
 
 
-@pytest.mark.long_except("5")
+@pytest.mark.long
 @pytest.mark.parametrize("fits", [5, 10, 100])
 @pytest.mark.slow
 def test_after_a_call_was_too_large_later_calls_try_at_most_twice_a_size_that_worked(fits):
@@ -203,6 +203,7 @@ def test_calls_stay_well_below_the_time_limit():
         assert median(call.jobs for call in calls) > 20
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_several_pools_finish_together():
     for calls in simulate_seeds(6_000, fixed_s=0.1, each_s=0.01, pools=3):

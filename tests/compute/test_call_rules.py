@@ -145,6 +145,7 @@ def run_all(lab, *endings):
     return found
 
 
+@pytest.mark.long
 def test_every_kind_of_call_ends_in_the_same_way_and_notices_a_changed_file(lab):
     lab.write("factor.txt", "old")
     outcomes = run_all(lab, *ENDINGS, "reads")

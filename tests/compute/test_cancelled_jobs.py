@@ -52,6 +52,7 @@ def test_a_task_that_ignores_its_cancellation_is_killed_after_the_grace(start: S
     assert all_but(run, 0).state.restarts == 1  # of its worker process
 
 
+@pytest.mark.long
 def test_a_cancelled_job_that_has_not_started_never_does(start: Start, tmp_path: Path) -> None:
     first, second, release = tmp_path / "first", tmp_path / "second", tmp_path / "release"
     jobs = [("ignore", {"began": str(first), "release": str(release)}), ("ignore", {"began": str(second)})]
@@ -84,6 +85,7 @@ def test_a_batch_call_with_one_cancelled_job_goes_on(start: Start, tmp_path: Pat
     assert (tmp_path / "calls").read_text() == "2\n1\n"
 
 
+@pytest.mark.long
 def test_a_batch_call_all_of_whose_jobs_are_cancelled_is_killed(start: Start, tmp_path: Path) -> None:
     run = start([*batch_of_two(tmp_path), *SQUARES], cancel_grace_s=0.05, ranks=1, **REPORTING)
     calls = tmp_path / "calls"
@@ -103,6 +105,7 @@ def test_all_ranks_of_a_collective_job_see_its_cancellation(start: Start, tmp_pa
     assert all_but(run, 0).state.restarts == 0
 
 
+@pytest.mark.long
 def test_a_collective_job_that_ignores_its_cancellation_ends_its_world(start: Start, tmp_path: Path) -> None:
     began = tmp_path / "began"
     run = start([*SQUARES, ("ignore_everywhere", {"began": str(began)}), *SQUARES], cancel_grace_s=0.1, **REPORTING)

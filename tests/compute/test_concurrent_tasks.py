@@ -26,6 +26,7 @@ def test_each_process_runs_as_many_coroutines_as_the_task_allows(begin: Start) -
     assert (run.state.taken - run.state.returned, run.state.done, run.errors) == (200, 200, [""])
 
 
+@pytest.mark.long
 def test_plain_functions_run_in_threads_and_each_knows_its_job(begin: Start) -> None:
     run = begin([("meet", {})] * 16).finish()
     assert run.outcomes == {number: ("done", f"work/{number}") for number in range(16)}
@@ -48,6 +49,7 @@ def test_ordinary_jobs_take_their_turn_between_them(begin: Start) -> None:
     assert [run.outcomes[place][1] for place in (60, 121)] == [3, 7]
 
 
+@pytest.mark.long
 def test_wrong_arguments_and_exceptions_concern_one_job(begin: Start) -> None:
     run = begin([("fetch", {"second": 1}), ("fetch", {"seconds": "1"}), *FETCHES[:20]]).finish()
     assert [run.outcomes[place][0] for place in range(2)] == ["rejected"] * 2
@@ -84,6 +86,7 @@ def test_a_job_that_holds_up_the_event_loop_is_found_and_fails(begin: Start) -> 
     assert {how for how, _ in run.outcomes.values()} == {"done"}
 
 
+@pytest.mark.long
 def test_a_cancelled_coroutine_ends_at_once(begin: Start) -> None:
     run = begin([("polls", {})] * 3, cancel_grace_s=60)
     run.until(lambda: len(run.source.reports) == 3, "all jobs to begin")

@@ -27,7 +27,7 @@ def run(start, ledger):
     return run_job
 
 
-@pytest.mark.long_except("awaiting-concurrent", "deaf-alone")
+@pytest.mark.long_except("awaiting-concurrent")
 @pytest.mark.parametrize("task", TASKS)
 @pytest.mark.parametrize("hang", ["awaiting", "thread", "blocking", "deaf"])
 def test_an_excluded_error_is_final_however_the_other_step_hangs(run, ledger, task, hang):
@@ -87,6 +87,7 @@ def submit(client, spawn, ledger):
     client.purge("work")
 
 
+@pytest.mark.long
 def test_a_declined_card_is_charged_once(submit, ledger):
     with pytest.raises(penstock.JobFailed, match="card declined"):
         submit("alone", "awaiting", "excluded").result(60)

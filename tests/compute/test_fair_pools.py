@@ -48,6 +48,7 @@ def overtaking(client: penstock.Client, backlog: penstock.JobArray) -> int:
     return sum(small.submitted_ms / 1000 < start < small.runs[0].started_at for start in starts)
 
 
+@pytest.mark.long
 def test_a_job_behind_a_large_backlog_starts_on_the_next_free_rank(tmp_path: Path) -> None:
     with PrivateDaemon() as daemon, fair_pool([daemon.endpoint], tmp_path) as client:
         assert overtaking(client, start_backlog(client)) <= RANKS

@@ -78,6 +78,7 @@ def test_a_job_that_has_just_returned_keeps_its_result_and_the_next_job_is_left_
     assert (run.outcomes[1], run.state.restarts) == (run.outcomes[0], 0)
 
 
+@pytest.mark.long_except("0.7")
 @slow
 @pytest.mark.parametrize("limit_s", [0.7, None])
 def test_a_command_gets_sigterm_and_a_clean_exit_is_no_result(start, tmp_path, limit_s):
@@ -89,6 +90,7 @@ def test_a_command_gets_sigterm_and_a_clean_exit_is_no_result(start, tmp_path, l
     assert notes(tmp_path) == CLEANED
 
 
+@pytest.mark.long
 @slow
 def test_a_command_may_finish_in_the_grace_period(start, tmp_path):
     job = COMMAND, {"command": ["sh", "-c", "touch began0; sleep 0.7"], "cwd": str(tmp_path)}
@@ -136,6 +138,7 @@ def test_a_stopping_pool_does_not_release_a_job_that_has_returned(start, tmp_pat
     assert (how, error["type"], run.source.released) == ("rejected", "ResultError", [])
 
 
+@pytest.mark.long
 @slow
 def test_a_task_saves_after_sigterm_and_no_interruption_is_counted(client, spawn, tmp_path):
     client.create_queue("told")

@@ -14,6 +14,7 @@ pytestmark = [pytest.mark.mpi, pytest.mark.slow]
 POOL = {"tasks": "slow_model", "queue": "model", "ranks": 2}
 
 
+@pytest.mark.long
 def test_a_slow_load_finishes_and_no_worker_repeats_it(start, tmp_path, monkeypatch, caplog):
     caplog.set_level(logging.INFO, "penstock")
     monkeypatch.setattr(mpi_ranks, "LOADING_S", 0.1)

@@ -198,6 +198,7 @@ def test_a_batch_that_outlasts_the_grace_of_a_stop_goes_back_without_a_failure(s
     assert (run.stop().errors, run.outcomes, run.source.released) == ([""], {}, [0, 1])
 
 
+@pytest.mark.long
 def test_an_interrupted_call_gives_its_jobs_back_without_a_failure(start: Any, tmp_path: Path) -> None:
     run = start(numbered("alone", 2, {1: {"how": "interrupt", "once": str(tmp_path / "once")}}), tasks=TASKS).finish()
     assert (failed(run), run.source.released) == ({}, [0, 1])

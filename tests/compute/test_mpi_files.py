@@ -126,6 +126,7 @@ def opened(pids: list[int]) -> dict[str, bool]:
     return {match[1]: match[2] is None for match in found}
 
 
+@pytest.mark.long
 @pytest.mark.mpi
 def test_a_pool_that_is_ready_has_nothing_that_could_be_left(spawn: Spawn) -> None:
     """So it does not matter how it ends: by SIGKILL of all its processes at once, too."""

@@ -33,6 +33,7 @@ def test_the_time_limit_of_a_job_does_not_include_the_start_of_its_world(pool):
     assert values(pool([("2", {"how": "kept"}, 2.5)], launcher=launcher).finish(), "size") == [2]
 
 
+@pytest.mark.long
 def test_idle_worlds_are_limited(pool, monkeypatch):
     monkeypatch.setattr(mpi_worlds, "IDLE_MIN", 0)
     monkeypatch.setattr(mpi_worlds, "IDLE_PER_RANK", 1)

@@ -29,6 +29,7 @@ def test_each_long_outage_has_two_lines(caplog):
     ]  # fmt: skip
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_a_pool_names_the_daemon_that_it_misses(spawn, eventually, tmp_path: Path):
     with PrivateDaemon(listen=f"ipc://@penstock-outage-{os.getpid()}") as lone:

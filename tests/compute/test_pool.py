@@ -204,6 +204,7 @@ def test_arguments_that_are_wrong_die_at_once(client: Client, spawn: Spawn) -> N
     assert "submit a dictionary of arguments" in str(error_of(client.submit("work", [1, 2], task="square")))
 
 
+@pytest.mark.long
 def test_jobs_of_tasks_that_the_pool_lacks_are_left_to_others(client: Client, spawn: Spawn) -> None:
     other = client.submit("work", {}, task="nowhere")
     spawn(mpi=False)
@@ -213,6 +214,7 @@ def test_jobs_of_tasks_that_the_pool_lacks_are_left_to_others(client: Client, sp
     other.cancel()
 
 
+@pytest.mark.long
 def test_a_pool_works_on_all_queues_of_its_tasks(client: Client, spawn: Spawn) -> None:
     spawn(queue=(), tasks="two_queues").wait_ready()
     jobs = [task.submit(client) for task in (two_queues.left, two_queues.right) for _ in range(3)]

@@ -143,6 +143,7 @@ def test_the_end_of_a_pool_exports_what_is_left(
     assert read(tmp_path).keys() == {"wait traced", "process batch", "complete traced"}
 
 
+@pytest.mark.long
 def test_a_pool_whose_traces_go_nowhere_runs_its_jobs(
     client: Client, spawn: Callable[..., PoolProcess], tracing: dict[str, str], tmp_path: Path
 ) -> None:

@@ -97,6 +97,7 @@ class FailsLate(Program):
         return super().results_of(jobs)
 
 
+@pytest.mark.long
 def test_a_broken_worker_is_replaced_under_a_steady_load():
     run = start(FailsLate, kind="async", slots=200, trouble="break", bad=[50], max_failures=2)
     submit_steadily(run, range(1000), 0.1)

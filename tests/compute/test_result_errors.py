@@ -65,6 +65,7 @@ def test_a_result_that_cannot_be_pickled_stays_final_if_a_hook_replaces_the_erro
     assert result_error_in(TypeError()) is None
 
 
+@pytest.mark.long
 @pytest.mark.slow
 @pytest.mark.mpi
 def test_a_list_of_the_wrong_length_on_one_rank_ends_all_jobs_of_the_call(start, caplog):

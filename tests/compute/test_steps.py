@@ -190,6 +190,7 @@ def test_a_plain_task_cannot_await_a_step() -> None:
         penstock.current_job().step("fetch", fetched, 7)
 
 
+@pytest.mark.long
 @pytest.mark.mpi
 @pytest.mark.slow
 def test_a_job_keeps_its_steps_when_its_process_dies(client: Client, spawn: Callable[..., PoolProcess]) -> None:

@@ -188,6 +188,7 @@ def test_a_pool_under_nohup_and_its_programs_survive_a_hangup(desk, option):  # 
     assert job.describe().attempt == 1
 
 
+@pytest.mark.long
 def test_a_worker_passes_on_no_ignored_sigint_and_frees_the_variables_of_failed_jobs(desk, pool):  # noqa: F811
     assert submit(desk, "look_around").result(60) == (-signal.SIGINT, True)
     for task in ("fail", "fail_in_loop", "fail_beside_others"):

@@ -59,6 +59,7 @@ def test_a_pool_ends_by_itself_when_it_has_had_no_job_for_its_idle_time(start: S
     assert [state.phase for state in run.states][-1] == "stopping"
 
 
+@pytest.mark.long
 def test_worker_processes_run_functions_of_allowed_modules(start: Start) -> None:
     calls = [{"function": f"allowed_module:{name}", "args": [[1, 2]]} for name in ("swap", "system")]
     run = start([(FUNCTION, call) for call in calls], allow=("allowed_module",)).finish()
@@ -92,6 +93,7 @@ def test_leaving_the_interpreter_fails_its_job_only(start: Start) -> None:
     assert squares_are_done(run.outcomes, 1)
 
 
+@pytest.mark.long
 def test_what_jobs_print_at_once_comes_out_in_whole_lines(start: Start, capsys: pytest.CaptureFixture[str]) -> None:
     start([("prints", {"count": 200})] * 4).finish()
     lines = [line for line in capsys.readouterr().err.splitlines() if " line " in line]
@@ -384,6 +386,7 @@ def test_a_stop_finishes_what_runs_and_gives_back_the_rest(start: Start) -> None
     assert all(started_ticks(pid) is None for pid in (world["launcher"], *world["ranks"], *world["workers"]))
 
 
+@pytest.mark.long
 def test_a_stop_waits_no_longer_than_its_grace(start: Start) -> None:
     run = start([("nap", {"seconds": 60})] * 2, grace_s=0.1)
     run.until(lambda: len(run.source.taken) == 2, "both leases")
@@ -392,6 +395,7 @@ def test_a_stop_waits_no_longer_than_its_grace(start: Start) -> None:
     assert sorted(run.source.released) == [0, 1]
 
 
+@pytest.mark.long
 def test_what_fails_after_a_stop_goes_back(start: Start, tmp_path: Path) -> None:
     began, release = tmp_path / "began", tmp_path / "release"
     run = start([("held", {"began": str(began), "release": str(release), "fails": True})], grace_s=600)

@@ -232,6 +232,7 @@ def test_a_decorator_above_the_task_causes_a_warning(client, monkeypatch, caplog
     assert "put @task above all other decorators" in caplog.text
 
 
+@pytest.mark.long
 def test_wrappers_work_with_concurrency_and_on_mpi_ranks(start):
     controls = called_by_position()
     jobs = [(name, {"customer": n}) for name in controls for n in (1, 2) if (name, n) != ("patch", 2)]

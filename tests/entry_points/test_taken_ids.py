@@ -128,6 +128,7 @@ def test_the_command_line_refuses_too(desk):
     assert desk.client.describe(desk.queue).next == 1
 
 
+@pytest.mark.long
 def test_http_refuses_a_taken_id_and_has_no_if_exists(broker, client):
     from starlette.testclient import TestClient
 

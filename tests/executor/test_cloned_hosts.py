@@ -34,6 +34,7 @@ SCRIPT = """
 """
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_only_a_clone_gets_the_files_of_the_program(desk):
     desk.write("script.py", SCRIPT)

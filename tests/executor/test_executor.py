@@ -108,6 +108,7 @@ def test_calls_return_what_the_function_returns(executor: Executor) -> None:
     assert set(executor.map(abs, range(-9, 9), unordered=True)) == set(range(10))
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_map_with_a_buffer_submits_only_so_many_calls_ahead(broker: Broker, client: penstock.Client) -> None:
     asked = iter(range(100))
@@ -189,6 +190,7 @@ def test_a_call_is_tried_again_if_its_pool_was_lost_and_after_exceptions_only_on
         assert isinstance(failing.exception(LIMIT_S), ZeroDivisionError)
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_wait_and_as_completed_know_these_futures(executor: Executor, client: penstock.Client) -> None:
     some = [executor.submit(pow, 2, number) for number in range(100)]
@@ -396,6 +398,7 @@ def test_shutdown_cancels_calls_whose_place_in_the_queue_is_just_being_read(
         wait_until(lambda: all(each.cancelled() for each in calls), "all to be cancelled")
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_results_can_be_read_after_the_end_of_the_with(broker: Broker, client: penstock.Client) -> None:
     with Pool(broker, ALLOWED), Executor(broker.endpoints) as executor:
@@ -469,6 +472,7 @@ def test_closures_run_if_both_sides_allow_pickles(broker: Broker, client: pensto
         assert list(client.map(lambda x: x - offset, range(3), pickled=True)) == [-3, -2, -1]
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_any_objects_come_back_only_if_the_program_accepts_pickles(broker: Broker, client: penstock.Client) -> None:
     class Point:

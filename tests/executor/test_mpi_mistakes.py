@@ -28,6 +28,7 @@ def test_an_abort_counts_like_an_exception(desk):
     """)
 
 
+@pytest.mark.long
 def test_an_object_with_a_communicator_gets_a_warning(desk):
     printed = desk.python("""
         import penstock

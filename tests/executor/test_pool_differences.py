@@ -55,7 +55,7 @@ RATES = {
 }
 
 
-@pytest.mark.long_except("model")
+@pytest.mark.long
 @pytest.mark.parametrize("allowed", ["model", "*"])
 def test_another_value_of_a_global_fails_every_call_for_good(desk, allowed):
     start_pool(desk, allowed, RATES)

@@ -155,6 +155,7 @@ def test_the_command_counts_the_rows_whose_parameters_have_no_cell(desk):
     assert "in 2 of the rows, a parameter is not a number or a short string" in described
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_enums_and_nested_dataclasses_get_the_last_columns(desk):
     desk.python("""

@@ -283,6 +283,7 @@ def test_a_script_gets_a_row_for_each_result_and_can_read_its_own_table(desk):
     assert warnings == ["the code or the globals of scale changed during the run: see the column variant"]
 
 
+@pytest.mark.long
 def test_a_notebook_replaces_the_rows_of_a_redefined_function_and_of_their_descendants(desk):
     run_notebook(
         desk,

@@ -73,6 +73,7 @@ def free(disk):
         path.unlink()
 
 
+@pytest.mark.long
 def test_a_closed_study_is_small_and_its_results_are_reused(desk):
     for reused in 0, 3:
         assert f"{reused} reused" in run_study(desk)

@@ -63,6 +63,7 @@ def test_each_interruption_keeps_the_results_until_a_run_finishes(desk):
     assert run(desk).stdout != kept
 
 
+@pytest.mark.long
 def test_a_run_that_catches_a_failure_or_calls_exit_has_finished(desk):
     assert len({run(desk, ending).stdout for ending in ("caught failure", "exit", "end")}) == 3
 

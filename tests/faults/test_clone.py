@@ -12,6 +12,7 @@ pytestmark = pytest.mark.slow
 SIZE = 1 << 30 if os.environ.get("PENSTOCK_FULL") else 50 << 20
 
 
+@pytest.mark.long
 def test_rule_21_a_new_node_clones_everything_and_votes_while_the_primary_stays_and_nothing_is_lost() -> None:
     figures = run(SIZE)
     print(figures)  # noqa: T201 (pytest -s)

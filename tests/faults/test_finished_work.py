@@ -178,6 +178,7 @@ def test_results_wait_for_room_in_their_result_queue(tmp_path):
         assert pool.returns == dict.fromkeys("abcd", 1)
 
 
+@pytest.mark.long
 def test_results_that_fill_the_storage_can_be_read_and_deleted_and_the_work_resumes(tmp_path):
     with a_broker('[storage]\nmap_size = "64MiB"\n') as broker, a_pool(tmp_path, [broker.endpoint]) as pool:
         arguments = [{"name": str(n), "size": 3_000_000, "seconds": 0.2} for n in range(36)]

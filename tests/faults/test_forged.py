@@ -37,6 +37,7 @@ def forged(sender: int, term: int) -> list[AnyMessage]:
     ]
 
 
+@pytest.mark.long
 def test_rule_19_forged_messages_neither_stop_a_node_nor_depose_the_primary() -> None:
     with (
         PrivateCluster(3, curve=False) as cluster,

@@ -32,6 +32,7 @@ def refusals(daemon: PrivateDaemon) -> set[str | None]:
         return {member.refusal for member in client.cluster().members}
 
 
+@pytest.mark.long
 def test_a_new_cluster_does_not_begin_with_different_lists_of_nodes(cluster: PrivateCluster) -> None:
     """Node 2 would need one other vote and the others two: both could elect a primary."""
     change_list(cluster, 2, (1, 2))

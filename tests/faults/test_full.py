@@ -142,6 +142,7 @@ def test_a_full_disk_is_refused_before_it_is_an_error_and_goes_on_after_a_purge(
             wait_until(lambda: publishes(producer), "the purge has made room")
 
 
+@pytest.mark.long
 def test_a_daemon_runs_on_when_others_fill_its_disk_at_once_and_take_all_that_becomes_free(
     short: Path, disk: Path
 ) -> None:
@@ -202,6 +203,7 @@ def restarted(daemon: PrivateDaemon) -> None:
     daemon.start()
 
 
+@pytest.mark.long
 def test_a_daemon_starts_on_a_disk_that_others_have_filled_and_a_purge_makes_room(short: Path, disk: Path) -> None:
     with daemon_at(short, data=disk / "data") as daemon, penstock.connect(daemon.endpoint, retry_for=60) as client:
         client.create_queue("q")

@@ -76,6 +76,7 @@ def test_a_result_is_whole_and_computed_once_if_the_primary_dies_in_its_middle(s
     assert (desk.directory / "runs").read_text() == "x"
 
 
+@pytest.mark.long
 def test_an_array_passes_through_a_local_executor_in_both_directions():
     """The drill's array has 5 GiB. Most of its pages are never written here, so it needs little memory."""
     array = np.zeros(5 << 30 if IS_DRILL else 70 << 20, np.uint8)

@@ -132,6 +132,7 @@ def test_a_replica_that_was_removed_and_runs_on_disturbs_nobody(cluster: Members
             progress(workers, STEP)
 
 
+@pytest.mark.long
 def test_a_primary_that_is_removed_hands_over(cluster: Members, workers: Workers[Members]) -> None:
     removed = cluster.settle()
     cluster.leave(removed)

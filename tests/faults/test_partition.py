@@ -55,7 +55,7 @@ def calm(workers: Workers[Cluster], check: Callable[[], None]) -> None:
         check()
 
 
-@pytest.mark.long_except("roads-the primary")
+@pytest.mark.long
 @pytest.mark.parametrize("middle", ["the primary", "a replica"])
 def test_rule_5_a_bridge_partition_does_not_churn_terms(
     cluster: Cluster, far_workers: Workers[Cluster], works: Works, middle: str

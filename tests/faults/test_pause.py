@@ -79,6 +79,7 @@ def test_what_a_killed_consumer_held_comes_to_another_one_with_a_failure_counted
         assert judge(workers).settled == 1
 
 
+@pytest.mark.long
 def test_a_job_is_completed_once_when_its_holder_is_paused_beyond_its_lease(daemon: PrivateDaemon) -> None:
     with Workers(daemon) as workers, penstock.connect(daemon.endpoint) as client:
         record = Recorder(workers.folder, "test")

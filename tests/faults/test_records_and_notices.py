@@ -138,6 +138,7 @@ def test_a_notice_outlives_killed_senders_and_a_killed_primary(cluster: PrivateC
     assert len({id for id, _ in hook.got}) == 1
 
 
+@pytest.mark.long
 def test_health_at_a_replica_says_that_the_primary_lacks_a_destination(cluster: PrivateCluster) -> None:
     replica = cluster.settle()
     bare = cluster.nodes[number := replica % 3 + 1]

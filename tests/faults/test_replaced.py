@@ -151,6 +151,7 @@ def test_a_node_that_restarts_while_another_one_is_down_is_not_held_up_for_long(
         assert bodies(cluster) == [b"acknowledged"]
 
 
+@pytest.mark.long
 def test_rule_7_a_node_with_the_data_of_another_one_stops() -> None:
     with PrivateCluster(3) as cluster:
         primary = cluster.settle()

@@ -21,7 +21,7 @@ from penstock.cli.local.private_cluster import PrivateCluster
 pytestmark = pytest.mark.slow
 
 
-@pytest.mark.long_except("300")
+@pytest.mark.long
 @pytest.mark.parametrize(("flush_ms", "election_timeout"), [(300, "1s"), (600, "3s")])
 def test_nodes_with_slow_disks_fail_over_and_keep_leases(tmp_path, flush_ms, election_timeout):
     library, delay, cluster = tmp_path / "slow.so", tmp_path / "delay", PrivateCluster(3)

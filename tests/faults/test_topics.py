@@ -23,6 +23,7 @@ def bodies(client: penstock.Client, topic: str, group: str, number: int) -> list
     return found
 
 
+@pytest.mark.long
 def test_where_groups_are_is_known_after_a_fail_over(short: Path) -> None:
     with Cluster(short) as cluster, connect(cluster.endpoint, retry_for=30) as client:
         client.create_topic("news", retention_messages=4)

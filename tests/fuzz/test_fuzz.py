@@ -8,6 +8,7 @@ from .run import fuzz
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.long
 def test_hostile_clients_harm_neither_the_daemon_nor_an_honest_client() -> None:
     result = fuzz(5_000, 1, "without users")
     assert result.frames >= 5_000

@@ -54,6 +54,7 @@ def test_the_primary_dies_before_its_reply_to_each_request_is_read(tmp_path):
     assert (len(killed), bodies, mail.done, mail.ready, mail.leased) == (3, [b"one"], 1, 1, 0)
 
 
+@pytest.mark.long
 def test_requests_after_ctrl_c_get_their_own_replies(tmp_path, monkeypatch):
     def interrupt(socket):
         monkeypatch.undo()

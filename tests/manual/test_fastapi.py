@@ -8,6 +8,7 @@ from kit.examples import write_files, write_recipe
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.long
 def test_the_page_about_fastapi(desk):
     write_files("integrations/fastapi.md", desk.directory)
     write_recipe("test_orders.py", desk.directory)

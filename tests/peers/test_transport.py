@@ -399,6 +399,7 @@ def test_rule_20_a_connection_with_too_large_a_frame_is_closed(make: Make, raw_c
 # -- slow and disconnected peers --------------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_rule_18_a_peer_that_does_not_read_misses_broadcasts_and_stops_nobody(make: Make) -> None:
     # On a busy machine, a short timeout would close the connection of the healthy node, too.

@@ -223,6 +223,7 @@ def test_a_body_that_starts_with_a_dash_is_not_taken_for_a_command(capsys):
     assert "to run a command" not in error
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_an_option_among_the_arguments_of_a_call_gets_a_warning():
     script = """if True:

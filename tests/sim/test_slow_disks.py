@@ -17,6 +17,7 @@ def test_rule_43_slow_disks_elect_a_primary(monkeypatch):
         slow_disks.check_election(slow_disks.make_world(0, 3))
 
 
+@pytest.mark.long
 def test_rule_43_a_late_primary_waits_for_its_clients(monkeypatch):
     slow_disks.check_stalls(slow_disks.make_world(7, 3, election_ms=10_000))
     monkeypatch.setattr(slow_commits, "SEARCH_MS", 0)

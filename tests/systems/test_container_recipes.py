@@ -61,7 +61,7 @@ def remove_container(engine):
     engine.type(find_inline_command("podman rm"))
 
 
-@pytest.mark.long_except("rootless")
+@pytest.mark.long
 def test_one_login_and_one_volume_serve_each_recipe_in_turn(engine):
     engine.type(read_commands("deploy/Containerfile")[1])
     log_in(engine)

@@ -59,6 +59,7 @@ def test_a_test_without_the_fixture_reaches_the_real_broker():
 """
 
 
+@pytest.mark.long
 def test_a_suite_leaves_the_real_broker_alone(broker, tmp_path):
     broker.connect().create_queue("real")
     (tmp_path / "test_shop.py").write_text(SUITE)

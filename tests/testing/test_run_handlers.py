@@ -94,6 +94,7 @@ def test_each_group_gets_every_yielded_event_with_the_key_of_its_input(broker: B
     assert (keys, items) == (["ana", "ana"], [0, 1])
 
 
+@pytest.mark.long_except("plain")
 def test_a_failing_message_is_retried_and_becomes_a_dead_letter(broker: Broker, client: Client, adapt: Adapt) -> None:
     invert = handler("numbers", send_to="inverses")(adapt(lambda number: 1 / number))
     client.create_queue("inverses")
@@ -200,6 +201,7 @@ def test_a_full_output_waits_for_its_reader(broker: Broker, client: Client, adap
     assert items == [0, 1, 2, 3, 4, 0, 1, 2]
 
 
+@pytest.mark.long_except("plain")
 def test_an_input_keeps_its_lease_while_its_reader_retries(broker: Broker, client: Client, adapt: Adapt) -> None:
     @handler("items")
     def fail_once(item: int, message: Any) -> None:

@@ -97,6 +97,7 @@ def test_the_obvious_service_loses_nothing(tmp_path):
     simulate(write(tmp_path, RELAY), seeds=SURVIVED)
 
 
+@pytest.mark.long
 def test_several_requests_are_in_flight_together(tmp_path: Path) -> None:
     text = """
 @process
@@ -112,6 +113,7 @@ def sends():
     simulate(write(tmp_path, text), seed="0:")
 
 
+@pytest.mark.long
 def test_a_run_does_not_end_while_a_request_is_in_flight(tmp_path: Path) -> None:
     text = """
 @process
@@ -125,7 +127,7 @@ def wakes_late():
         simulate(write(tmp_path, text), seed="0:")
 
 
-@pytest.mark.long_except("7]")
+@pytest.mark.long
 @pytest.mark.parametrize("seed", [7, "7:", "7:delay,relay@17=kill_worker", "7:relay@99999=lose_reply"])
 def test_a_recorded_seed_is_accepted_even_if_its_fault_is_never_reached(tmp_path: Path, seed: int | str) -> None:
     simulate(write(tmp_path, RELAY), seed=seed)
@@ -202,7 +204,7 @@ def night():
     assert time.time() < 1_893_456_000 or time.gmtime().tm_year >= 2030
 
 
-@pytest.mark.long_except("-has nothing to simulate")
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("text", "why"),
     [
@@ -444,6 +446,7 @@ def enough():
     simulate(write(tmp_path, text), seed="0:")
 
 
+@pytest.mark.long
 def test_modules_of_other_folders_are_loaded_anew(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The simulation lies in `tests`, for instance, and the application beside it."""
     (tmp_path / "bank_of_shop.py").write_text("booked = []")

@@ -53,6 +53,7 @@ def start_empty_as(daemon, program):
     daemon.start()
 
 
+@pytest.mark.long
 def test_a_schedule_of_the_ninth_release_gets_due_times(tmp_path, caplog):
     old = unpack_release(tmp_path / "old", NINTH)
     with PrivateDaemon(folder=tmp_path / "node") as daemon:

@@ -188,7 +188,7 @@ def check_that_work_goes_on(client, variables):
     arrays.check(client), large_values.check(client), long_life.check(client)
 
 
-@pytest.mark.long_except("with the key")
+@pytest.mark.long
 @pytest.mark.parametrize("how", ["with the key", "without a key", "with another key"])
 def test_a_single_broker_is_restored_with_its_tokens_or_says_why_not(tmp_path, how):
     has_key = how == "with the key"

@@ -36,6 +36,7 @@ def copy_data(program, source, target):
     subprocess.run([*PENSTOCK, "--endpoint", target.endpoint, "import"], input=export, check=True, timeout=WAIT_S)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("way", ["upgrade", pytest.param("old export", marks=pytest.mark.long)])
 def test_old_queues_keep_their_keys_and_old_times_are_in_doubt(tmp_path, way):
     old = unpack_release(tmp_path / "old", TENTH)

@@ -78,6 +78,7 @@ def test_a_study_runs_again_and_names_the_python_as_the_cause(run, project, days
     ]
 
 
+@pytest.mark.long
 def test_a_function_that_a_version_lets_a_study_reuse_runs_neither_here_nor_in_a_worker(run, project):
     definitions = keep_bytecode.STUDY.partition("if __name__")[0]
     (project / "functions.py").write_text(definitions + CALL.replace("functions, ", "") + REUSE)

@@ -70,7 +70,7 @@ def test_stored_results_are_reused(
     assert client.job_array("scaled/0-1").results(LIMIT_S) == [12, 6]
 
 
-@pytest.mark.long_except("0.6.0-killed")
+@pytest.mark.long
 def test_jobs_keep_their_labels_when_they_finish_or_run_again(client: penstock.Client) -> None:
     assert studies.labels(client) == {f"labelled/{n}": {"sample": name} for n, name in enumerate("ABC")}
     with client.consumer("labelled", prefetch=0) as consumer:
@@ -79,7 +79,7 @@ def test_jobs_keep_their_labels_when_they_finish_or_run_again(client: penstock.C
     assert studies.labels(client) == {f"labelled/{n}": {"sample": name} for n, name in enumerate("ABCAB")}
 
 
-@pytest.mark.long_except("0.6.0-killed")
+@pytest.mark.long
 def test_tenants_still_take_turns(client: penstock.Client) -> None:
     assert [(tenant.name, tenant.waiting) for tenant in client.describe("fair").tenants] == [("acme", 3), ("bolt", 1)]
     with client.consumer("fair", prefetch=0) as consumer:

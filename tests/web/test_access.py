@@ -234,6 +234,7 @@ def test_a_link_with_a_token_logs_nobody_in(browser: TestClient, lab: Lab) -> No
     assert (answer.status_code, [*browser.cookies]) == (401, [])
 
 
+@pytest.mark.long
 def test_a_user_logs_in_works_and_logs_out(browser: TestClient, lab: Lab) -> None:
     lab.admin.create_queue("prices", exist_ok=True)
     wanted = browser.get("/queues/prices?sort=age", headers=PAGE)

@@ -394,6 +394,7 @@ def test_events_are_a_stream_that_can_be_continued(web: TestClient, client: pens
     assert first(id)[1]["type"] == "queue.paused"
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_users_roles_and_tokens(browser: TestClient, lab: Lab) -> None:
     token = call(browser, "POST", "/login", json={"user": "ana", "password": PASSWORD})["token"]

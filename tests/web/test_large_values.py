@@ -52,6 +52,7 @@ def test_a_call_keeps_its_arguments_digits_and_result(web: TestClient, client: p
     assert web.post("/v1/queues/called/call", content=body[:-1]).status_code == 400
 
 
+@pytest.mark.long
 def test_a_job_is_submitted_found_pulled_completed_and_read(web: TestClient, client: penstock.Client) -> None:
     client.create_queue("pulled", max_kept_arguments="1MiB")
     assert web.post("/v1/queues/pulled/jobs", content=msgpack.packb(VALUE), headers=MSGPACK).status_code == 201

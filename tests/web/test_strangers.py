@@ -308,6 +308,7 @@ def test_a_used_connection_stays_open_until_there_are_too_many(url: str, monkeyp
         each.close()
 
 
+@pytest.mark.long
 def test_a_connection_whose_answers_nobody_reads_ends(url: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(connections, "UNREAD_TIMEOUT_S", 0.05)
     ask = b"GET /static/console.css HTTP/1.1\r\nHost: localhost\r\n\r\n" * 100

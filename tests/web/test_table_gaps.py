@@ -13,6 +13,7 @@ from .conftest import HOSTS, KEY
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.long
 def test_every_way_to_get_a_table_reports_its_gaps(desk, caplog):  # noqa: F811
     desk.pool("--allow=*", "--no-mpi")
     desk.python("""

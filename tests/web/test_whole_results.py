@@ -227,6 +227,7 @@ def test_a_value_comes_out_whole(kind, shape, client, queue, command, web, tmp_p
         assert web.get(f"/v1/tables/{table}/rows/key").json()["value"] == served
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("draw_items", [draw_column, draw_dates])
 def test_generated_series_and_dates_are_written_as_their_plain_values(draw_items):
     for seed in range(300):

@@ -445,6 +445,7 @@ WITH_ASYNCPG = """
 """
 
 
+@pytest.mark.long
 def test_the_fastapi_page_enqueues_after_the_commit_and_a_test_shares_its_engine(desk, new_database):
     write_files("integrations/fastapi.md", desk.directory)
     write_recipe("orders.py", desk.directory)

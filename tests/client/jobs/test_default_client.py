@@ -59,6 +59,7 @@ def test_the_habits_of_other_libraries_are_told_what_to_write():
         confirm.delay(7)
 
 
+@pytest.mark.long
 def test_a_forked_process_connects_again(desk):
     done = desk.python("""
         import os, penstock, warnings

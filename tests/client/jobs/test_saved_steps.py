@@ -116,6 +116,7 @@ def test_an_equal_result_keeps_the_steps(pipeline, caplog, result):
     assert "saved steps" not in caplog.text
 
 
+@pytest.mark.long
 def test_large_results_of_one_size_are_told_apart(pipeline):
     pipeline.input = bytes(5 << 20) + b"a"
     pipeline.start()

@@ -67,6 +67,7 @@ def test_a_paused_schedule_of_an_earlier_release_stays_paused_when_it_is_added_a
     assert client.schedules.add("daily", half, {"amount": Decimal(3)}, every="1d", replace=True) == before
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_a_decimal_gets_the_digits_of_the_command_line(desk):
     desk.write(

@@ -109,6 +109,7 @@ def test_a_service_does_not_take_a_foreign_id_for_a_duplicate(client):
     assert "another tenant" in client.job("orders/2").describe().history[-2].reason
 
 
+@pytest.mark.long
 def test_each_tenant_reuses_only_its_own_results(broker):
     tenants = ["acme", "bolt", None]
     jobs = []

@@ -91,6 +91,7 @@ def test_wrong_options_are_refused(client, options):
         scaled.submit_many(client, [{"x": 1}]).retry(**options)
 
 
+@pytest.mark.long
 def test_the_command_line_retries_by_status_and_warns_of_missing_arguments(desk):
     queue, client = desk.queue, desk.client
     client.submit_many(queue, [{"seed": 1}, {"seed": 2, "weights": [0.5] * 200}, {"seed": float("inf")}], create=True)

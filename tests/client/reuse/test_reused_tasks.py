@@ -18,6 +18,7 @@ def calls(*sigmas):
     return [{"sigma": sigma} for sigma in sigmas]
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_only_missing_failed_old_and_forced_calls_run(broker, client, caplog):
     caplog.set_level(logging.INFO)
@@ -209,6 +210,7 @@ def test_calls_by_name_and_bundled_tasks_are_reused(desk):
     assert [desk.python(bundled).stdout for _ in range(2)] == ["3-4 [5, 10]\n"] * 2
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_another_user_can_neither_plant_a_result_nor_have_code_run_unasked(with_users):
     ana, bob = with_users

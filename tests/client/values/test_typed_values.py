@@ -110,6 +110,7 @@ SAME = [
 ]  # fmt: skip
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_values_arrive_as_they_were_sent(broker, client):
     for annotation, value in SAME:

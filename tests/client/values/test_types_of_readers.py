@@ -73,6 +73,7 @@ def test_a_parent_without_a_task_name_belongs_to_the_only_task(broker, client):
     assert read_in_job(broker, client, lambda job: job.parent_results(), after=parent).result() == described([PRICE])
 
 
+@pytest.mark.long_except("False")
 @pytest.mark.parametrize("has_changed", [False, True])
 def test_readers_without_the_right_task_are_told(broker, client, caplog, has_changed):
     annotation, value, plain = tuple[Line], (Line(PRICE),), ({"price": PRICE, "color": Color.RED},)

@@ -141,7 +141,7 @@ PATHS = {
 }
 
 
-@pytest.mark.long_except("client.call", "parent_results", "step", "executor")
+@pytest.mark.long
 @pytest.mark.parametrize("path", PATHS)
 def test_arguments_and_results_are_those_of_the_direct_call(broker, client, path):
     for annotation, value, typed in samples():

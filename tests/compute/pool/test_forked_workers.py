@@ -112,6 +112,7 @@ def test_a_pool_with_options_of_python_or_inside_a_program_does_not_fork(desk, w
     assert (found["command"], found["debug"]) == ([sys.executable, "-m"], True)
 
 
+@pytest.mark.long
 def test_a_module_of_the_project_is_not_hidden_by_one_that_only_the_pool_has_imported(desk):
     desk.write("gettext.py", "KEY = 5")
     desk.write("probe.py", "import gettext, penstock\n@penstock.task(queue=QUEUE)\ndef look(): return gettext.KEY")

@@ -18,6 +18,7 @@ def bill(order: dict) -> dict:
 """
 
 
+@pytest.mark.long
 def test_every_display_says_that_a_handler_waits_for_its_output(desk):
     def find_pool():
         return next((pool for pool in desk.client.pools() if pool.pid == desk.pools[0].pid and pool.handlers), None)

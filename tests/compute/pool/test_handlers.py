@@ -86,7 +86,7 @@ def test_a_handler_waits_for_its_output_and_finishes_its_message_before_a_restar
     assert shop.starts() == ["long", "next"]
 
 
-@pytest.mark.long_except("plain")
+@pytest.mark.long
 @pytest.mark.parametrize("code", [PLAIN, BLOCKING], ids=["plain", "async"])
 def test_an_event_without_send_to_makes_its_input_a_dead_letter_at_once(shop, code):
     start(shop, code=code.replace(' group="billing", send_to="invoices",', "").replace(" -> list", ""))

@@ -51,6 +51,7 @@ def find_pool(desk, index):
     return next(pool for pool in desk.client.pools() if pool.pid == desk.pools[index].pid)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "kind", ["plain", pytest.param("async", marks=pytest.mark.long), pytest.param("collective", marks=pytest.mark.long)]
 )

@@ -59,6 +59,7 @@ def test_pools_restart_one_at_a_time_and_finish_their_jobs_unless_the_new_code_i
     assert {*map(without_details, printed)} == {*map(without_details, documented)}
 
 
+@pytest.mark.long
 def test_a_pool_follows_the_link_to_the_release_that_it_has_tried(shop):
     for number in 1, 2, 3:
         shop.release(number, f"release-{number}")

@@ -110,6 +110,7 @@ restarting.HOOKS_S, restarting.START_FACTOR = 2, 0
 """
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "when_taken",
     [

@@ -117,6 +117,7 @@ def test_a_pool_keeps_running_if_it_may_not_serve_a_new_queue(shop):
     assert shop.pools[-1].poll() is None
 
 
+@pytest.mark.long
 def test_a_pool_that_was_importing_during_a_deploy_gets_the_new_code_too(shop):
     shop.release(1, "release-1", 'run("import", "import")')
     shop.release(2, "release-2")

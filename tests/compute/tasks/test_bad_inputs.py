@@ -111,7 +111,7 @@ def test_last_attempts_wait_for_a_new_process_while_a_broken_worker_takes_other_
     assert pid not in [job.result(60) for job in jobs]
 
 
-@pytest.mark.long_except("plain")
+@pytest.mark.long
 @pytest.mark.mpi
 @pytest.mark.parametrize("options", ["", "ranks=2"], ids=["plain", "mpi"])
 def test_bad_inputs_that_good_jobs_have_followed_cost_no_new_process(desk, options):

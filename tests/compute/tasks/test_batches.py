@@ -19,7 +19,7 @@ def write_task(desk, kind, options, *lines):
     desk.write("model.py", "\n    ".join([head, *lines]))
 
 
-@pytest.mark.long_except("mpi-pool")
+@pytest.mark.long
 @pytest.mark.slow
 @pytest.mark.mpi
 @pytest.mark.parametrize("way", ["plain-pool", "mpi-pool", "plain-bundle", "mpi-bundle", "mpi-executor"])

@@ -359,6 +359,7 @@ with Broker() as broker:
 """
 
 
+@pytest.mark.long
 def test_simple_annotations_do_not_import_pydantic():
     done = subprocess.run([sys.executable, "-P", "-c", PLAIN_PROGRAM], capture_output=True, text=True, timeout=60)
     assert done.stdout == "[Size(width=1, steps=[0.5]), {'width': 2, 'steps': []}] False\n", done.stderr

@@ -21,7 +21,7 @@ def run_jobs(desk, count, check="", pool="--tasks=model"):
     return log.read_text()
 
 
-@pytest.mark.long_except("mpi-pool")
+@pytest.mark.long
 @pytest.mark.parametrize("way", ["plain-pool", "mpi-pool", "plain-bundle", "mpi-bundle"])
 def test_a_call_with_a_fixed_cost_gets_batches(desk, way):
     kind, entry = way.split("-")

@@ -31,8 +31,8 @@ def test_the_test_broker_runs_last_attempts_alone_after_a_whole_list_has_failed(
     assert sizes == [8, 8, *[1] * 8]
 
 
+@pytest.mark.long
 @pytest.mark.mpi
-@pytest.mark.long_except("plain")
 @pytest.mark.parametrize("kind", ["plain", "mpi"])
 def test_another_pool_knows_that_a_job_has_failed_with_its_whole_list(desk, kind):
     write_task(desk, kind, "batch=True", STORE)
@@ -46,6 +46,7 @@ def test_another_pool_knows_that_a_job_has_failed_with_its_whole_list(desk, kind
     assert [job.offset for job in jobs if job.status() == "dead"] == [5]
 
 
+@pytest.mark.long
 def test_jobs_with_one_attempt_run_once_and_say_that_they_shared_a_call(desk):
     write_task(desk, "plain", "batch=4", "open('runs', 'a').write('.' * len(jobs))", STORE.replace("5", "0"))
     desk.client.create_queue(desk.queue)
@@ -56,6 +57,7 @@ def test_jobs_with_one_attempt_run_once_and_say_that_they_shared_a_call(desk):
     assert (desk.directory / "runs").stat().st_size == len(jobs)
 
 
+@pytest.mark.long_except("free")
 @pytest.mark.parametrize(("options", "done"), [({}, 3), ({"rate": "1/h"}, 1)], ids=["free", "limited"])
 def test_an_idle_pool_asks_for_jobs_and_warns_if_it_leaves_some(desk, options, done):
     write_task(desk, "plain", "batch=True", STORE)

@@ -121,6 +121,7 @@ def test_retry_later_is_no_failure_and_ends_with_the_ttl_or_the_limit(broker, cl
     assert str(pickle.loads(pickle.dumps(penstock.RetryLater(90)))) == "the task wants to run again in 1m30s"
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_a_job_for_a_newer_task_waits_ten_minutes_for_its_pool(broker, client):
     new = task(queue="mail", name="welcome", max_failures=1)(lambda user, language="en": language)

@@ -6,7 +6,7 @@ from kit.waiting import wait_until
 pytestmark = pytest.mark.slow
 
 
-@pytest.mark.long_except("mpi")
+@pytest.mark.long
 @pytest.mark.mpi
 @pytest.mark.parametrize("needs", ['ranks="all"', "cores=2"], ids=["mpi", "cores"])
 def test_the_log_says_why_a_task_waits_for_a_wide_job_of_its_own_pool(desk, needs):

@@ -70,6 +70,7 @@ def test_a_pipeline_gives_the_results_of_plain_calls(desk, kind):
     desk.python(PIPELINE.replace("EXECUTOR", EXECUTORS[kind]).replace("RUNS", "2" if kind == "study" else "1"))
 
 
+@pytest.mark.long
 def test_the_last_call_raises_the_first_exception_and_misplaced_futures_are_refused(desk):
     desk.python("""
         import concurrent.futures, functools, os, time, traceback, penstock

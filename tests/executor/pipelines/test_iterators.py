@@ -13,6 +13,7 @@ def child(value=None):
     return value
 
 
+@pytest.mark.long_except("list")
 @pytest.mark.parametrize("form", [list, iter])
 def test_every_job_waits_for_its_parents(broker, form):
     client = broker.connect()

@@ -13,6 +13,7 @@ pytestmark = pytest.mark.slow
 PASSWORD = "four random words"
 
 
+@pytest.mark.long
 def test_rights_limit_the_arguments_the_first_error_and_the_retry_of_a_pipeline():
     with PrivateDaemon("[security]\nauth = true\n") as daemon:
         token = node_token(daemon.data, daemon.data / KEY_FILE)

@@ -1,4 +1,4 @@
-"""The seeds that CI plays, and what they have to cover. `test_plan.py` says what a new draw has lost."""
+"""The seeds that the tests play, and what they have to cover. `test_plan.py` says what a new draw has lost."""
 
 from .plan import CHOICES, Plan
 

@@ -1,6 +1,7 @@
 """Generated programs obey the laws on real pools, and each law finds a bug that is planted there."""
 
 import pytest
+from kit.tiers import mark_long
 
 from laws.jobs.fixed_seeds import EVERYDAY_SEEDS, SEEDS
 from laws.jobs.laws import LAWS
@@ -37,7 +38,7 @@ def violations(plan, directory, setup):
         return play(plan, stage)
 
 
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("seed", [*SEEDS[::2], *mark_long(SEEDS[1::2])])
 def test_a_generated_program_obeys_the_laws(seed, tmp_path):
     plan = draw(seed)
     if plan.trouble == "hang":

@@ -19,14 +19,14 @@ REVEALING = {
 
 
 @pytest.mark.slow
-@pytest.mark.long_except(*STORIES)
+@pytest.mark.long_except("undeclared")
 @pytest.mark.parametrize("seeds", [*STORIES.values(), *FURTHER_BATCHES.values()], ids=[*STORIES, *FURTHER_BATCHES])
 def test_a_generated_study_equals_the_control_and_reuses_what_it_may(seeds, tmp_path):
     violations = play([draw(seed) for seed in seeds], tmp_path, Setup())
     assert violations == {seed: {} for seed in seeds}, "repeat: python -m laws.command --subject reuse --seed SEED"
 
 
-def test_the_seeds_of_ci_still_draw_their_stories():
+def test_the_named_seeds_still_draw_their_stories():
     undeclared, interrupted = ([draw(seed) for seed in seeds] for seeds in STORIES.values())
 
     assert {plan.change for plan in undeclared} >= {"server", "connection", "sql", "delete", "truncate"}

@@ -1,6 +1,7 @@
 """Generated services obey the laws in the simulator."""
 
 import pytest
+from kit.tiers import mark_long
 
 from laws.services.plan import CHOICES, CONCURRENT, draw
 from laws.services.run import play
@@ -33,7 +34,7 @@ def check(plan):
     assert play(plan) == {}, f"repeat: {command} --set base=manual {plan}"
 
 
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("seed", [*SEEDS[:40], *mark_long(SEEDS[40:])])
 def test_a_generated_service_obeys_the_laws(seed):
     check(draw(seed))
 

@@ -18,13 +18,13 @@ REVEALING = {
 }
 
 
-@pytest.mark.long_except(*STORIES)
+@pytest.mark.long_except("undone_edit", "resumed_commands")
 @pytest.mark.parametrize("seed", [*STORIES.values(), *FURTHER_SEEDS], ids=[*STORIES, *FURTHER_SEEDS])
 def test_the_table_of_a_generated_study_equals_the_control(seed, tmp_path):
     assert play(draw(seed), tmp_path, Setup()) == {}, f"repeat: python -m laws.command --subject studies --seed {seed}"
 
 
-def test_the_seeds_of_ci_still_draw_their_stories():
+def test_the_named_seeds_still_draw_their_stories():
     plans = [draw(seed) for seed in STORIES.values()]
     runs = [run for plan in plans for run in plan.draw_history()]
     changes = {change for run in runs for change in run.changes}

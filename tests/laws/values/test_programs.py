@@ -20,10 +20,12 @@ REVEALING = {
 }
 
 
-def test_generated_values_obey_the_laws(tmp_path):
+@pytest.mark.long_except("some")
+@pytest.mark.parametrize("plan", [draw(1, count=20), PLAN], ids=["some", "most"])
+def test_generated_values_obey_the_laws(plan, tmp_path):
     assert len({*map(PLAN.kind_of, PLAN.numbers)}) > 0.8 * len(KINDS)
     with Stage(tmp_path, Setup()) as stage:
-        assert play(PLAN, stage) == {}
+        assert play(plan, stage) == {}
 
 
 @pytest.mark.long_except("150")

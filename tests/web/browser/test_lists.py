@@ -35,7 +35,7 @@ def names_in(tab: Tab) -> list[str]:
     return tab.page.locator("tbody th a").all_inner_texts()
 
 
-@pytest.mark.long_except("no_users-/tables-table")
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("path", "kind"), [("/", "queue"), ("/queues", "queue"), ("/topics", "topic"), ("/tables", "table")]
 )
