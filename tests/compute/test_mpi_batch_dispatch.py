@@ -18,6 +18,8 @@ from penstock.compute.protocol.shares import GatheredResults, join_with_size, sh
 
 def idle(folder: Path, ranks: int = 4) -> Stage:
     stage = Stage(folder, ranks)
+    now_s = stage.now_s()
+    stage.now_s = lambda: now_s  # Otherwise a pause of a busy machine lets the waiting jobs age.
     stage.finish()
     stage.source.done.clear()
     stage.workers.sent.clear()
