@@ -100,8 +100,6 @@ def test_a_shared_pool_refuses_the_repetitions_of_each_program(desk):
         (SEEDED, "numpy.random.default_rng([42, index]).random() + (rng is None)", 6),
         (HELPER, "reseed(rng, index) or rng.random()", 6),
         (CACHED, "make_weight()", 1),
-        (f"{ON_IMPORT}\n{CACHED_BY_CALLER.format('random')}", "load()", 1),
-        (f"{ON_IMPORT}\n{CACHED_BY_CALLER.format('numpy.random')}", "load()", 1),
         (ON_IMPORT, "random.random()", 6),
         (ON_IMPORT, "numpy.random.seed(index) or numpy.random.rand()", 6),
         (f"{ON_IMPORT}\nfrom numpy.random import seed as start", "start(index) or numpy.random.rand()", 6),
@@ -114,8 +112,6 @@ def test_a_shared_pool_refuses_the_repetitions_of_each_program(desk):
         "unused",
         "seeded by a helper",
         "fills a cache",
-        "cached by the caller",
-        "NumPy's cached by the caller",
         "global of Python",
         "global seeded by the call",
         "global seeded unseen",
@@ -126,3 +122,10 @@ def test_a_shared_pool_refuses_the_repetitions_of_each_program(desk):
 def test_calls_that_repeat_nothing_by_mistake_succeed(desk, setup, expression, count, is_module):
     results, errors = run(desk, setup, expression, is_module=is_module)
     assert (len(results), len(set(results)), errors) == (6, count, [])
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("package", ["random", "numpy.random"])
+def test_data_that_a_module_caches_through_a_helper_is_the_same_in_all_workers(desk, package):
+    results, errors = run(desk, f"{ON_IMPORT}\n{CACHED_BY_CALLER.format(package)}", "load()", is_module=True)
+    assert (len(results), len(set(results)), errors) == (6, 1, [])
