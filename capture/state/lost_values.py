@@ -1,4 +1,4 @@
-"""Stands in for a value that the script has assigned, and that cannot reach a worker."""
+"""A placeholder for a value that the script has assigned, but that cannot be sent to a worker."""
 
 from typing import Any, Final, NoReturn
 

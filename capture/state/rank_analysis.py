@@ -265,12 +265,12 @@ def analyze_module(module: str) -> _RankAnalysis:
     cache_key = module, id(getattr(loaded, "__spec__", None)), len(script_texts()), _has_mpi()
     if cache_key not in _analyses:
         analysis = _analyses[cache_key] = _RankAnalysis(module)  # Modules may import each other.
-        # Each text is read twice. The second pass finds the functions that use a later definition.
-        texts = _read_texts(module)
-        for text in 2 * texts:
+        sources = _read_texts(module)
+        # Each source is read twice. The second pass finds the functions that use a later definition.
+        for text in 2 * sources:
             with suppress(SyntaxError, ValueError):
                 tree = ast.parse(text)
-                if module == "__main__" and len(texts) == 1:
+                if module == "__main__" and len(sources) == 1:
                     analysis.script_constants = _find_constants(tree)
                 analysis.read(tree.body)
                 analysis.find_suspects(tree)

@@ -25,7 +25,6 @@ if TYPE_CHECKING:
 PAUSE_FACTOR: Final = 200  # The globals are searched again after this many times the duration of a search.
 ENTRIES_MAX: Final = 1_000
 ITEMS_MAX: Final = 100  # Larger containers are not searched.
-GLOBAL_GENERATORS: Final = ("random", "random", "_inst"), ("numpy", "numpy.random.mtrand", "_rand")
 PROBLEM: Final = "several workers draw the same numbers from copies of the generator {}"
 REMEDY: Final = "pass a seed to each call, and create the generator there, as in `rng = default_rng([42, index])`"
 
@@ -164,8 +163,11 @@ copied_generators: Final = CopiedGenerators()
 
 
 def _list_global_copies(code: CalledCode) -> Iterator[Copy]:
-    """Yield the generators of Python and NumPy that the code of a call uses. A `DrawWatch` sees if it seeds them."""
-    for package, module, attribute in GLOBAL_GENERATORS:
+    """Yield the global generators whose methods the code of a call uses. A `DrawWatch` sees if it seeds them."""
+    from ...capture.code.constants import GLOBAL_GENERATORS  # Many pools never need this module.
+
+    for module, attribute in GLOBAL_GENERATORS:
+        package = module.partition(".")[0]
         generator = getattr(sys.modules.get(module), attribute, None)
         generator_name = f"of the module {module.removesuffix('.mtrand')}"
         if generator is not None and (method := code.find_method_name(generator)):
