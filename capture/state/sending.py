@@ -448,8 +448,10 @@ class StateSender:
             description["unsent"] = unsent
 
         # Calls that may be reused, and MPI ranks, do not get the script's seeds, so workers need to know about these.
-        if self.reuses or self._has_mpi_calls:
+        # With a seed, the random data in the caches of all workers should be the same, too.
+        if self.reuses or self._has_mpi_calls or reach.stateful_functions:
             description["seeded"] = seeds_of_program()
+        if self.reuses or self._has_mpi_calls:
             description["generators"] = _digest_own_generators(reach)
         if self._has_mpi_calls:
             description["of_ranks"] = [*find_rank_keys(reach.values).items()]

@@ -9,7 +9,8 @@ when the first such job arrives. That job takes these steps:
 3. `differences.py` fails the call if this worker has other globals, or other modules (`own_code.py`), than the program.
 4. `call_watch.py` surrounds the call. It records the inputs (`call_record.py`), and notices wrong files
    (`relative_paths.py`), lost files (`lost_files.py`), inputs that were not sent (`unsent_inputs.py`) and copied random
-   number generators (`copied_generators.py`, `reseeding.py`).
+   number generators (`copied_generators.py`, `reseeding.py`), as well as cached random data that differs between
+   workers (`cached_draws.py`).
 
 A worker is replaced before it serves another program if it may hold old data (`unchecked.py`).
 

@@ -20,6 +20,7 @@ from .recorded_calls import record_unobserved_call, start_recorded_call
 
 if TYPE_CHECKING:
     from ...capture.state.draws import DrawWatch
+    from .cached_draws import CachedDraws
     from .call_record import RecordedCall
     from .unsent_inputs import UnsentInputs
 
@@ -52,6 +53,7 @@ class CallWatch:
 
     _recorder: RecordedCall | None = None
     _generators: Watched | None = None  # The random number generators that the call may draw from.
+    _cached_draws: CachedDraws | None = None
     _unsent_inputs: UnsentInputs | None = None
     _checks_paths = False  # Whether the call's relative paths are being checked.
     _has_compared = False  # Whether this worker was compared with the program after the call.
@@ -86,6 +88,7 @@ class CallWatch:
         if comm is None and (self._is_pickled or state is not None) and running.origin.pool_directory:
             # This may set a seed, which must not count as the call's own.
             self._generators = copied_generators.watch(running, call.function, self._name_program())
+            self._cached_draws = programs.watch_cached_draws(call.function, self._name_program())
 
         if call.is_batch or RECORDED in running.headers:
             self._recorder = self._recorder or start_recorded_call(self._first)
@@ -94,7 +97,8 @@ class CallWatch:
                 self._recorder.begin(call.functions, call.inputs, call.package, call.files, self._draws)
 
         is_pickled_mpi_call = comm is not None and self._is_pickled
-        if is_pickled_mpi_call or (self._generators and any(copy.package for copy, _ in self._generators)):
+        has_global_copy = self._generators and any(copy.package for copy, _ in self._generators)
+        if is_pickled_mpi_call or has_global_copy or self._cached_draws is not None:
             self._draws = self._draws or _load_draw_watch()()
         if is_pickled_mpi_call:
             warn_of_communicators(running, comm, call.function, call.inputs)
@@ -119,7 +123,7 @@ class CallWatch:
         """Return the exception with which the call ends, given the `error` of its function.
 
         A call also fails if it has opened the wrong file, has imported a module that differs, or has lost a file. The
-        same holds if it has read an input that was not sent, or has repeated another worker's random numbers.
+        same holds if it has read an input that was not sent, or if its random numbers conflict with another worker's.
         """
         if self._unsent_inputs is not None:
             error = _add_fault(error, self._unsent_inputs.end())
@@ -128,6 +132,9 @@ class CallWatch:
             drawn = self._draws.list_drawn() if self._draws is not None else []
             repetition = copied_generators.check(self._running, self._generators, self._name_program(), drawn)
             error = _add_fault(error, repetition)
+        if self._cached_draws is not None and self._draws is not None:
+            pool_directory = self._running.origin.pool_directory
+            error = _add_fault(error, self._cached_draws.check(pool_directory, self._draws.list_drawn()))
         if self._checks_paths:
             error = _add_fault(error, differences.relative_paths.end())
         if self._is_of_program:

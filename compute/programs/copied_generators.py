@@ -33,7 +33,7 @@ class Copy(NamedTuple):
     """This worker's copy of a generator. `first_digest` stands for the state in which the worker has found it.
 
     If `fills_cache` is true, each worker may be meant to draw the same numbers once, for data that all calls share.
-    `package` is empty unless this is the global generator of that package.
+    `package` is empty unless this is the global generator of that package. `caller` names the function of the call.
     """
 
     name: str
@@ -41,6 +41,7 @@ class Copy(NamedTuple):
     first_digest: bytes
     fills_cache: bool
     package: str = ""
+    caller: str = ""
 
 
 type Watched = list[tuple[Copy, bytes]]  # Each copy has the digest of its state before a call.
@@ -51,21 +52,23 @@ class CopiedGenerators:
 
     def __init__(self) -> None:
         # The time of the next search and the result of the latest one, by program and function.
-        self._searches: dict[tuple[str, object], tuple[float, list[Copy]]] = {}
+        self._searches: dict[tuple[str, str], tuple[float, list[Copy]]] = {}
         self._copies: dict[int, Copy] = {}  # by the id of the generator
         self._owned: set[tuple[str, int]] = set()  # each program with the id of a generator
         self._repeating: dict[tuple[str, int], bytes] = {}  # for the same pairs, the digest after a refused call
+        self._filled: set[tuple[str, int, str]] = set()  # the same pairs, with each caller that has filled a cache
 
     def watch(self, running: Running, function: Any, program: str) -> Watched:
         """Return the generators from which the next call may draw, except those that this worker owns."""
         if type(function) is partial:
             function = function.func
-        key = program, function.__qualname__ if type(function) is FunctionType else None
+        caller = function.__qualname__ if type(function) is FunctionType else ""
+        key = program, caller
         next_s, copies = self._searches.get(key, (0.0, []))
         if (start_s := time.monotonic()) >= next_s:
             if len(self._searches) >= ENTRIES_MAX:
                 self._searches.clear()
-            copies = self._search(function)
+            copies = [copy._replace(caller=caller) for copy in self._search(function)]
             self._searches[key] = start_s + PAUSE_FACTOR * (time.monotonic() - start_s), copies
         if not copies:
             return []
@@ -87,9 +90,7 @@ class CopiedGenerators:
         from ...capture.code.constants import global_generator  # Many pools never need these modules.
         from ...capture.objects.contents import is_generator
 
-        user_modules = {"__main__", *modules.frozen}
-        namespaces = (modules.attributes_of(sys.modules.get(module)).copy() for module in sorted(user_modules))
-        variables = [item for namespace in namespaces for item in namespace.items() if not item[0].startswith("__")]
+        variables, user_modules = list_user_globals()
         roots = [*variables, ("the function", function)]
         parts = (part for name, value in roots for part in _list_parts(name, value, user_modules))
         generators = [
@@ -130,11 +131,12 @@ class CopiedGenerators:
             elif _digest(copy.generator) == old_digest or self._claim(running, copy, program):
                 continue
             problem = PROBLEM.format(copy.name)
-            if copy.fills_cache:
+            filling = program, id(copy.generator), copy.caller
+            if copy.fills_cache and filling not in self._filled:  # A function that draws again has not kept its data.
                 warning = f"{problem}: unless that is intended, {REMEDY}"
                 running.log([NOTE + warning])
                 running.doubts += (warning,)
-                self._owned.add((program, id(copy.generator)))
+                self._filled.add(filling)
             else:
                 error = InvalidArgument(problem, REMEDY)
         return error
@@ -160,6 +162,14 @@ class CopiedGenerators:
 
 
 copied_generators: Final = CopiedGenerators()
+
+
+def list_user_globals() -> tuple[list[tuple[str, Any]], set[str]]:
+    """Return the names and values of the globals in the user's modules, and the names of these modules."""
+    user_modules = {"__main__", *modules.frozen}
+    namespaces = (modules.attributes_of(sys.modules.get(module)).copy() for module in sorted(user_modules))
+    variables = [item for namespace in namespaces for item in namespace.items() if not item[0].startswith("__")]
+    return variables, user_modules
 
 
 def _list_global_copies(code: CalledCode) -> Iterator[Copy]:

@@ -7,7 +7,7 @@ The state consists of values such as the globals of modules, `sys.argv` and `os.
 import logging
 import os
 import socket
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
 from functools import partial
 from pathlib import Path
@@ -72,7 +72,8 @@ class ProgramStates:
         self._warned: set[tuple[str, str]] = set()  # the (bundle header, text) of each warning that was logged
         self._unsent = Comparison({}, may_see_libraries=False)  # compares the values that the receiver leaves alone
         self._differing_parts: set[str] = set()  # the names of their steady parts that have ever differed
-        self._seeded: dict[str, int] = {}  # when the program has seeded each global generator
+        self._seeded: dict[str, int] = {}  # when the program has seeded each global generator, if calls miss its seeds
+        self.seeded_packages: Collection[str] = ()  # the packages whose global generators the program has seeded
 
     def take(
         self, running: Running, header: str, space: Namespace, fetch: Fetch, keep_state: Callable[[], None]
@@ -101,7 +102,8 @@ class ProgramStates:
 
     def _install_values(self, running: Running, receiver: Receiver, description: dict[str, Any]) -> None:
         """Let the receiver take a description. Log its warnings, and store them with all later results."""
-        # Seeds matter if results are reused or the call has MPI ranks. Taking the values may import modules that seed.
+        self.seeded_packages = description.get("seeded", ())
+        # Calls miss the seeds if results are reused or on MPI ranks. Taking the values may import modules that seed.
         if "seeded" in description and (description["reuses"] or is_on_ranks()):
             self._seeded = description["seeded"]
             start_watching()

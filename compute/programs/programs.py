@@ -29,6 +29,7 @@ if TYPE_CHECKING:
     from ...capture.code.bundle import Bundle
     from ...capture.objects.unpickling import Fetch, Namespace
     from ...capture.state.output_files import OutputGuard
+    from .cached_draws import CachedDraws
     from .program_state import ProgramStates
     from .unchecked import UncheckedUse
     from .unsent_inputs import UnsentInputs
@@ -164,6 +165,15 @@ class Programs:
         has_arguments, variables = unsent
         sent = {} if self.entered is None else dict(self.entered.bundle.variables)
         return UnsentInputs(has_arguments, {name: digest for name, digest in variables.items() if name not in sent})
+
+    def watch_cached_draws(self, function: Any, program: str) -> CachedDraws | None:
+        """Start to watch a call if it may fill a cache from a global generator that its program has seeded."""
+        if self.failures is None or not self._states.seeded_packages:
+            return None
+        from .cached_draws import CachedDraws  # Most programs set no seed.
+
+        cached_draws = CachedDraws(function, program, self._states.seeded_packages)
+        return cached_draws if cached_draws.caches else None
 
     def warn_of_draws(self, running: Running, function: Any, drawn: Sequence[str]) -> None:
         """Call `ProgramStates.warn_of_draws` if this worker gets the values of its program."""

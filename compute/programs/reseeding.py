@@ -44,6 +44,10 @@ class CalledCode:
         self._functions = _follow_calls(roots, others, skips_caches=False)
         self._uncached_codes = {found.code for found in _follow_calls(roots, others, skips_caches=True)}
 
+    def may_run(self, function: FunctionType) -> bool:
+        """Return whether this is one of the functions."""
+        return any(called.code is function.__code__ for called in self._functions)
+
     def may_seed(self, name: str) -> bool:
         """Return whether a function may set the state of the generator with this name."""
         return any(_seeds(function.code, name) for function in self._functions)

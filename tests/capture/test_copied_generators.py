@@ -129,3 +129,51 @@ def test_calls_that_repeat_nothing_by_mistake_succeed(desk, setup, expression, c
 def test_data_that_a_module_caches_through_a_helper_is_the_same_in_all_workers(desk, package):
     results, errors = run(desk, f"{ON_IMPORT}\n{CACHED_BY_CALLER.format(package)}", "load()", is_module=True)
     assert (len(results), len(set(results)), errors) == (6, 1, [])
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("source", ["rng", "numpy.random", "random"])
+def test_a_function_that_only_counts_in_a_global_has_no_cache(desk, source):
+    counter = f"count = 0\ndef step():\n    global count\n    count += 1\n    return {source}.random()"
+    model = MODEL.format(setup=f"{SEEDED}\n{ON_IMPORT}\n{counter}", expression="time.sleep(0.5) or step()")
+    desk.write("model.py", model)
+    outcomes = json.loads(desk.python("from model import draw" + SCRIPT.format(executor=LOCAL)).stdout)
+    assert any("copies of the generator" in str(outcome) for outcome in outcomes), outcomes
+
+
+LAZY = "DATA = None\ndef load():\n    global DATA\n    if DATA is None:\n        DATA = {}.random()\n    return DATA"
+
+
+@pytest.mark.parametrize(
+    ("setup", "expression"),
+    [
+        (CACHED_BY_CALLER.format("numpy.random"), "load()"),
+        pytest.param(CACHED_BY_CALLER.format("random"), "load()", marks=pytest.mark.long),
+        pytest.param(
+            CACHED_BY_CALLER.format("numpy.random"), "numpy.random.rand() * 0 + load()", marks=pytest.mark.long
+        ),
+        pytest.param(LAZY.format("numpy.random"), "load()", marks=pytest.mark.long),
+    ],
+    ids=["NumPy", "Python", "the call draws too", "global"],
+)
+def test_no_call_uses_other_cached_data_after_the_seed_of_a_script(desk, setup, expression):
+    results, errors = run(desk, f"{ON_IMPORT}\n{setup}", expression)
+    assert len(set(results)) == 1
+    assert errors
+    assert all("load() keeps random data" in error for error in errors), errors
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("setup", "count"),
+    [
+        (f"{ON_IMPORT}\n@functools.cache\ndef load():\n    return numpy.random.default_rng(42).random()", 1),
+        (f"{ON_IMPORT}\n@functools.cache\ndef load():\n    numpy.random.seed(2)\n    return numpy.random.rand()", 1),
+        (f"{ON_IMPORT}\n@functools.cache\ndef load():\n    return 5", 1),
+        (CACHED_BY_CALLER.format("numpy.random"), 2),
+    ],
+    ids=["own generator", "own seed", "not random", "no seed"],
+)
+def test_other_caches_are_left_alone(desk, setup, count):
+    results, errors = run(desk, setup, "numpy.random.rand() * 0 + load()")
+    assert (len(results), len(set(results)), errors) == (6, count, [])
