@@ -288,15 +288,17 @@ PROJECT = {
     "offsets.py": "def of_file(): return int(open(__file__.replace('offsets.py', 'in/a.txt')).read())\n",
     "in/a.txt": "10",
     "study.py": """
-import concurrent.futures, socket, penstock, scaling
+import concurrent.futures, multiprocessing, socket, penstock, scaling
 
 def work(x):
     assert open(__file__.replace("study.py", "in/a.txt")).read() == open("in/a.txt").read()
     return scaling.scale(x), open("in/a.txt").read()
 
-with concurrent.futures.ProcessPoolExecutor(1) as usual, penstock.Executor(queue="waves", files=["in/*"]) as executor:
+with concurrent.futures.ProcessPoolExecutor(1, multiprocessing.get_context("fork")) as usual:
+    expected = list(usual.map(work, range(3)))
+with penstock.Executor(queue="waves", files=["in/*"]) as executor:
     results = list(executor.map(work, range(3), timeout=60))
-    assert results == list(usual.map(work, range(3))), results
+    assert results == expected, results
     print(executor.submit(socket.gethostname).result(60), results[1])
 """,
 }
