@@ -14,6 +14,7 @@ from functools import partial
 from typing import Any, Final
 
 from ..common.errors import InvalidArgument
+from .pythons import SCRIPT_NAMES
 
 ENUM: Final = "enum"
 NAMED_TUPLE: Final = "namedtuple"
@@ -43,7 +44,7 @@ def is_named_tuple(cls: Any) -> bool:
 
 
 def name_class(cls: type) -> ClassName:
-    if cls.__module__ in (_MAIN, "__mp_main__"):  # The children of multiprocessing give the script the second name.
+    if cls.__module__ in SCRIPT_NAMES:
         return [_MAIN, cls.__qualname__, _name_script()]
     return [str(cls.__module__), cls.__qualname__]
 

@@ -10,6 +10,7 @@ from typing import Final
 from .headers import CALL, without_suffix
 
 PYTHON: Final = str(sys.implementation.cache_tag)  # The tag of this process.
+SCRIPT_NAMES: Final = "__main__", "__mp_main__"  # The children of multiprocessing give the script the second name.
 
 
 def python_of_task(task: str | None) -> str | None:

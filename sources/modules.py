@@ -18,12 +18,13 @@ from typing import Any, Final, NamedTuple
 
 from ..common import IMPORTED_S
 from ..protocol.bundles import VERSION_LENGTH
+from ..protocol.pythons import SCRIPT_NAMES
 from . import autoreload
 
 log = logging.getLogger("penstock")
 
 PACKAGE_FILE: Final = "__init__.py"
-_NEVER_OWN: Final = frozenset({"__main__", "__mp_main__", "sitecustomize", "usercustomize", __name__.partition(".")[0]})
+_NEVER_OWN: Final = frozenset({*SCRIPT_NAMES, "sitecustomize", "usercustomize", __name__.partition(".")[0]})
 # Matches import statements. This is a hundred times faster than parsing, and a false match does no harm.
 _IMPORTS: Final = re.compile(
     r"(?:^|[;:])[ \t]*(?:from[ \t]+(\w+)[\w.]*[ \t]+import\b|import[ \t]+((?:[\w., \t]|\\\n)+))", re.MULTILINE

@@ -8,6 +8,7 @@ import builtins
 import dataclasses
 import functools
 import operator
+import pickle
 import typing
 from collections.abc import Callable
 from types import CodeType, FunctionType
@@ -17,6 +18,7 @@ import cloudpickle
 
 from ...sources.modules import LAZY, codes_in, resolve_global
 from ..code.hints import read_annotations
+from ..code.keys import CACHE
 from . import definitions
 from .bytecode import reduce_code
 from .classes import complete_class
@@ -48,6 +50,8 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]  # cloudpickle has no 
     def reducer_override(self, obj: Any) -> Any:
         """Return how to pickle an object that cloudpickle gets wrong, or NotImplemented for any other object."""
         kind = type(obj)
+        if kind is FunctionType or kind is CACHE or issubclass(kind, type):
+            _refuse_script_of_child(obj)
         if kind is FunctionType:
             return self._complete_function(obj)
         if issubclass(kind, type):
@@ -149,6 +153,18 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]  # cloudpickle has no 
         if parameters := function.__type_params__:
             _get_slots(reduced)["__type_params__"] = parameters  # cloudpickle sets these items as attributes.
         return reduced
+
+
+def _refuse_script_of_child(definition: Any) -> None:
+    """Raise PicklingError for a global function or class of the script, in a process that multiprocessing has spawned.
+
+    There the script has a name that no worker can import, and its module holds only a copy of its globals.
+    """
+    if getattr(definition, "__module__", None) == "__mp_main__" and is_importable(definition):
+        raise pickle.PicklingError(
+            f"{definition.__qualname__} is defined in the script, and this process is a child of multiprocessing: "
+            f"move it into a module, and write `from model import {definition.__qualname__.partition('.')[0]}`"
+        )
 
 
 def _get_slots(reduced: tuple[Any, ...]) -> dict[str, Any]:

@@ -22,6 +22,7 @@ from types import CodeType, FunctionType, ModuleType
 from typing import Any, Final, NamedTuple
 
 from ...common.annotate_functions import is_annotate_function
+from ...protocol.pythons import SCRIPT_NAMES
 from ...sources.modules import (
     attributes_of,
     codes_in,
@@ -154,7 +155,7 @@ class Reach:
 
         A setting is a class attribute that the user has defined. For a library's class, only note the library.
         """
-        if cls.__module__ != "__main__" and not is_own_module(cls.__module__):
+        if cls.__module__ not in SCRIPT_NAMES and not is_own_module(cls.__module__):
             self.libraries.add(str(cls.__module__).partition(".")[0])
             return
 
@@ -178,7 +179,7 @@ class Reach:
         # Follow the functions in the closure, and the function that a decorator has wrapped.
         enclosed_values = (*map(cell_value, function.__closure__ or ()), vars(function).get("__wrapped__"))
         self._pending += [value for value in enclosed_values if type(value) in (FunctionType, CACHE)]
-        if module != "__main__" and not is_own_module(module):
+        if module not in SCRIPT_NAMES and not is_own_module(module):
             self.libraries.add(module.partition(".")[0])
             return
 

@@ -13,6 +13,7 @@ from functools import cache
 from hashlib import sha256
 from typing import Any, Final
 
+from ...protocol.pythons import SCRIPT_NAMES
 from ...sources import modules
 from ...sources.modules import Source, Sources
 from .other_code import Comparison
@@ -33,7 +34,7 @@ _imported: dict[str, tuple[object, Source | None]] = {}  # The spec and source o
 def import_name(namespace: Mapping[str, Any]) -> str:
     """Return the name by which a pool imports the module with these globals, which may be a script."""
     name = str(getattr(namespace.get("__spec__"), "name", None) or namespace.get("__name__"))
-    path = namespace.get("__file__") if name in ("__main__", "__mp_main__") else None
+    path = namespace.get("__file__") if name in SCRIPT_NAMES else None
     return os.path.basename(path).removesuffix(".py") if path else name
 
 

@@ -18,7 +18,7 @@ import msgpack
 
 from ...common.errors import InvalidArgument
 from ...protocol.headers import CALL
-from ...protocol.pythons import PYTHON, format_python
+from ...protocol.pythons import PYTHON, SCRIPT_NAMES, format_python
 
 FUNCTIONS_QUEUE = "functions"  # the default queue for function calls and for pools that run them
 HOOKS_ARGUMENT = "penstock.hooks"  # The keyword argument in which a private executor sends the hooks of a task.
@@ -41,7 +41,7 @@ def name_of(function: Callable[..., Any]) -> str:
     path = getattr(function, "__qualname__", None)
     if not isinstance(module, str) or not isinstance(path, str):
         raise InvalidArgument(f"{function!r} has no name by which a pool could find it", _UNIMPORTABLE_HINT)
-    if module == "__main__":
+    if module in SCRIPT_NAMES:
         raise InvalidArgument(
             f"{path} is defined in the program itself, where no pool can import it", _UNIMPORTABLE_HINT
         )

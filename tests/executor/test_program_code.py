@@ -480,3 +480,33 @@ def test_a_call_with_a_list_as_its_argument_sees_the_latest_state_of_a_module(de
                 print(executor.submit(settings.scale, [1]).result())
     """)
     assert done.stdout.split() == ["2", "3"]
+
+
+CHILD = """
+import multiprocessing, penstock, model
+
+def double(x):
+    return 2 * x
+
+def study():
+    model.RATE = 5
+    with penstock.Executor.local(max_workers=1) as executor:
+        print(executor.submit(lambda: model.rate(1)).result(), executor.submit(model.rate, 2).result())
+        try:
+            executor.submit(double, 1)
+        except penstock.InvalidArgument as error:
+            print(error)
+
+if __name__ == "__main__":
+    child = multiprocessing.get_context("forkserver").Process(target=study)
+    child.start()
+    child.join()
+"""
+
+
+@pytest.mark.long
+def test_a_child_of_multiprocessing_gets_the_right_result_or_a_refusal(desk):
+    desk.write("model.py", "RATE = 3\ndef rate(x): return RATE * x")
+    results, refusal = desk.python(CHILD).stdout.splitlines()
+    assert results == "5 10"
+    assert "this process is a child of multiprocessing: move it into a module" in refusal
