@@ -239,7 +239,7 @@ case(
 )
 case("peek at none", InvalidArgument, "limit", lambda c: c.peek("jobs", 0))
 case("peek at too many", InvalidArgument, "limit", lambda c: c.peek("jobs", 1001))
-case("peek at a number of numpy", InvalidArgument, "limit", lambda c: c.peek("jobs", numpy.int64(5)))
+case("peek at a fraction", InvalidArgument, "limit", lambda c: c.peek("jobs", numpy.float64(1.5)))
 case("ack what was only looked at", penstock.Closed, "closed", lambda c: c.peek("jobs")[0].ack())
 
 for job_id in ("", "jobs", "jobs/", "jobs/x", "jobs/-1", "/1", 5, None):
