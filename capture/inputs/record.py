@@ -126,9 +126,14 @@ def stamp_in(status: os.stat_result) -> Stamp:
     return status.st_size, status.st_mtime_ns, status.st_ctime_ns, status.st_ino
 
 
+def clock_tick_s(ctime_ns: int) -> float:
+    """Return by how much the times in a file's stamp may lag behind its last change, judging by one of them."""
+    return 0.02 if ctime_ns % 10**9 else 2.0
+
+
 def time_to_settle_s(status: os.stat_result) -> float:
     """Return for how much longer a file could be written without a change of its stamp, because clocks are coarse."""
-    tick_s = 0.02 if status.st_ctime_ns % 10**9 else 2.0
+    tick_s = clock_tick_s(status.st_ctime_ns)
     return max(0.0, min(tick_s, min(status.st_mtime, status.st_ctime) + tick_s - time.time()))
 
 

@@ -25,7 +25,11 @@ class Version(NamedTuple):
     def time_ns(self) -> int:
         """When the job has left the file, or 0 if that is unknown."""
         stamp, _ = self.state
-        return 0 if stamp is None or self.kind == APPENDED else stamp[1]
+        if stamp is None or self.kind == APPENDED:
+            return 0
+        _, time_ns, ctime_ns, _ = stamp
+        # A file that had not settled has the exact time of the record. Any other had stayed unchanged for a whole tick.
+        return time_ns + round(inputs.clock_tick_s(ctime_ns) * 10**9) if ctime_ns else time_ns
 
     @property
     def size(self) -> int:
