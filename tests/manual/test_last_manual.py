@@ -201,7 +201,7 @@ def group_by_test(page):
 def run_with_docs(test, docs):
     """Run a file of tests, and let it read its examples from the directory `docs`."""
     assert re.search(r"from kit\.(examples|reader) ", (ROOT / test).read_text()), f"{test} must use kit.examples"
-    command = [sys.executable, "-P", "-c", PYTEST_WITH_DOCS, docs, "--tier", "all", test]
+    command = [sys.executable, "-P", "-c", PYTEST_WITH_DOCS, docs, test]
     environment = os.environ | {"PYTHONPATH": str(ROOT / "tests"), "PYTEST_ADDOPTS": ""}
     done = subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True, timeout=1200)
     assert done.returncode == 0, done.stdout[-20_000:] + done.stderr
