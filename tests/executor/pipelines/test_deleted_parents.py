@@ -66,8 +66,8 @@ def test_an_import_keeps_handles_parents_and_held_results(tmp_path):
             daemon.start()
             desk.run("sh", "-c", '"$@" import <all.jsonl', "sh", *PENSTOCK)
             assert new.status() == "done"
-            with pytest.raises(penstock.NotFound, match="created again"):
-                client.submit(source, {}, once="first").result()
+            with pytest.raises(penstock.InvalidArgument, match="before zone was deleted"):
+                client.submit(source, {}, once="first")
             desk.write("stages.py", TASKS)
             desk.pool("--tasks=stages", "--no-mpi")
             assert child.result(LIMIT_S) == ["new", "new"]
