@@ -3,7 +3,6 @@
 The first worker that draws from its copy for a program *owns* the generator, and leaves a file in the pool's directory.
 The generator of `numpy.random` counts too, if the user's modules may seed it and the call's own code uses it.
 In that case, the generator of `random` gets a new seed in the other workers, as it does in a forked process.
-So does a global generator from which only libraries draw, unless the user's code may cache what they return.
 """
 
 import sys
@@ -43,7 +42,6 @@ class Copy(NamedTuple):
     fills_cache: bool
     package: str = ""
     caller: str = ""
-    is_for_libraries: bool = False  # whether the call's own code does not use this global generator
 
 
 type Watched = list[tuple[Copy, bytes]]  # Each copy has the digest of its state before a call.
@@ -58,9 +56,6 @@ class CopiedGenerators:
         self._copies: dict[int, Copy] = {}  # by the id of the generator
         self._owned: set[tuple[str, int]] = set()  # each program with the id of a generator
         self._repeating: dict[tuple[str, int], bytes] = {}  # for the same pairs, the digest after a refused call
-        self._separated: set[tuple[str, int]] = (
-            set()
-        )  # the same pairs, once libraries draw other numbers than elsewhere
         self._filled: set[tuple[str, int, str]] = set()  # the same pairs, with each caller that has filled a cache
 
     def watch(self, running: Running, function: Any, program: str) -> Watched:
@@ -82,9 +77,6 @@ class CopiedGenerators:
         for copy in copies:
             if (program, id(copy.generator)) in self._owned:
                 continue
-            if copy.is_for_libraries:
-                self._separate(running, copy, program)
-                continue
             digest = _digest(copy.generator)
             if copy.package != "random" or copy.fills_cache:
                 watched.append((copy, digest))
@@ -92,14 +84,6 @@ class CopiedGenerators:
                 copy.generator.seed()
                 self._owned.add((program, id(copy.generator)))
         return watched
-
-    def _separate(self, running: Running, copy: Copy, program: str) -> None:
-        """Give a generator a new seed if another worker has had its state first. Do that once for each program."""
-        if (program, id(copy.generator)) in self._separated:
-            return
-        self._separated.add((program, id(copy.generator)))
-        if not _leave_mark(running, f"{program} for libraries", _digest(copy.generator)):
-            copy.generator.seed()
 
     def _search(self, function: Any) -> list[Copy]:
         """Return the generators in the user's globals, except those that the call may seed again."""
@@ -168,23 +152,16 @@ class CopiedGenerators:
 
     def _claim(self, running: Running, copy: Copy, program: str) -> bool:
         """Try to become the owner of a generator, and return whether that has succeeded."""
-        if not _leave_mark(running, f"{program} {copy.name}", copy.first_digest):
+        digest = sha256(f"{program} {copy.name}".encode() + copy.first_digest).hexdigest()[:16]
+        try:
+            Path(running.origin.pool_directory, f"drawn-{digest}").touch(exist_ok=False)
+        except FileExistsError:
             return False
         self._owned.add((program, id(copy.generator)))
         return True
 
 
 copied_generators: Final = CopiedGenerators()
-
-
-def _leave_mark(running: Running, name: str, state_digest: bytes) -> bool:
-    """Note in the pool's directory that a generator is used from this state, and return whether that is new."""
-    digest = sha256(name.encode() + state_digest).hexdigest()[:16]
-    try:
-        Path(running.origin.pool_directory, f"drawn-{digest}").touch(exist_ok=False)
-    except FileExistsError:
-        return False
-    return True
 
 
 def list_user_globals() -> tuple[list[tuple[str, Any]], set[str]]:
@@ -196,19 +173,15 @@ def list_user_globals() -> tuple[list[tuple[str, Any]], set[str]]:
 
 
 def _list_global_copies(code: CalledCode) -> Iterator[Copy]:
-    """Yield the global generators that a call or its libraries may use. A `DrawWatch` sees if it seeds them."""
+    """Yield the global generators whose methods the code of a call uses. A `DrawWatch` sees if it seeds them."""
     from ...capture.code.constants import GLOBAL_GENERATORS  # Many pools never need this module.
 
     for module, attribute in GLOBAL_GENERATORS:
         package = module.partition(".")[0]
         generator = getattr(sys.modules.get(module), attribute, None)
         generator_name = f"of the module {module.removesuffix('.mtrand')}"
-        if generator is None:
-            continue
-        if method := code.find_method_name(generator):
+        if generator is not None and (method := code.find_method_name(generator)):
             yield Copy(generator_name, generator, b"", code.fills_cache(method), package)
-        elif not code.has_caches():
-            yield Copy(generator_name, generator, b"", False, package, is_for_libraries=True)
 
 
 def _digest(generator: Any) -> bytes:

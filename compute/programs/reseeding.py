@@ -35,7 +35,6 @@ class CalledCode:
         methods = [method for cls in classes if cls.__module__ in user_modules for method in vars(cls).items()]
         others = [found for name, value in (*variables, *methods) for found in _unwrap(name, value)]
         self._functions = [*_unwrap("", function)]
-        self._all_functions = [*self._functions, *others]
         if type(function) is not FunctionType or function.__module__ not in user_modules:
             self._functions += others  # A wrapper may call anything.
             self._uncached_codes = {found.code for found in self._functions}
@@ -48,10 +47,6 @@ class CalledCode:
     def may_run(self, function: FunctionType) -> bool:
         """Return whether this is one of the functions."""
         return any(called.code is function.__code__ for called in self._functions)
-
-    def has_caches(self) -> bool:
-        """Return whether any of the user's functions, called or not, has a cache or changes a global."""
-        return any(function.is_cached or uses_of(function.code).written for function in self._all_functions)
 
     def may_seed(self, name: str) -> bool:
         """Return whether a function may set the state of the generator with this name."""

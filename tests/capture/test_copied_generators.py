@@ -141,21 +141,6 @@ def test_a_function_that_only_counts_in_a_global_has_no_cache(desk, source):
     assert any("copies of the generator" in str(outcome) for outcome in outcomes), outcomes
 
 
-SAMPLE = "pandas.Series(range(10**6)).sample(2).prod()"
-
-
-@pytest.mark.long
-@pytest.mark.parametrize(
-    ("expression", "count"),
-    [(SAMPLE, 6), ("statistics.NormalDist().samples(1)[0]", 6), ("load()", 1)],
-    ids=["NumPy", "Python", "cached"],
-)
-def test_libraries_draw_as_in_one_process_after_the_seed_of_a_module(desk, expression, count):
-    cache = f"@functools.cache\ndef load():\n    return {SAMPLE}" if count == 1 else ""
-    results, errors = run(desk, f"import pandas, statistics\n{ON_IMPORT}\n{cache}", expression, is_module=True)
-    assert (len(results), len(set(results)), errors) == (6, count, [])
-
-
 LAZY = "DATA = None\ndef load():\n    global DATA\n    if DATA is None:\n        DATA = {}.random()\n    return DATA"
 
 
