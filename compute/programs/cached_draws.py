@@ -1,10 +1,11 @@
 """Fails a call that caches other random data than another worker, although the program has set a seed.
 
 A function without parameters that keeps its result has one value in a run without workers. But each worker fills its
-own cache, from its own state of the global generator. The first one leaves a digest of that state in the pool's
+own cache, from its own state of the global generator. The first one leaves a digest of its value in the pool's
 directory, with which the others compare theirs.
 """
 
+import dis
 import os
 import sys
 from collections.abc import Callable, Collection, Iterator
@@ -15,20 +16,19 @@ from typing import Any, Final, NamedTuple
 
 from ...capture.code.constants import GLOBAL_GENERATORS
 from ...capture.code.keys import CACHE
+from ...capture.objects.contents import Contents
 from ...capture.state.reach import uses_of
-from ...capture.state.seeds import dump_state
 from ...common.errors import InvalidArgument
 from .copied_generators import ENTRIES_MAX, list_user_globals
 from .reseeding import CalledCode
 
 
 class _RandomCache(NamedTuple):
-    """The result of the function `name`, which may draw from the global `generator` of `package`."""
+    """The result of the function `name`, which may draw from the global generator of `package`."""
 
     name: str
     package: str
-    generator: Any
-    is_empty: Callable[[], bool]
+    read: Callable[[], object]  # returns None while the cache is empty
     clear: Callable[[], None]
 
 
@@ -48,19 +48,15 @@ class CachedDraws:
             _searches[key] = [*_find_caches(function)]
 
         self._program = program
-        # Each cache has the digest of its generator's state before the call.
-        self.caches = [
-            (cache, sha256(dump_state(cache.generator)).hexdigest())
-            for cache in _searches[key]
-            if cache.package in seeded_packages and cache.is_empty()
-        ]
+        self.caches = [cache for cache in _searches[key] if cache.package in seeded_packages and cache.read() is None]
 
     def check(self, pool_directory: str, drawn: Collection[str]) -> InvalidArgument | None:
         """Return the error if the call has filled a cache differently, given the packages from which it has `drawn`."""
         error = None
-        for cache, digest in self.caches:
-            if cache.package not in drawn or cache.is_empty():
+        for cache in self.caches:
+            if cache.package not in drawn or (value := cache.read()) is None:
                 continue
+            digest = Contents((), value, {}).result.hex()
             cache_id = sha256(f"{self._program} {cache.name}".encode()).hexdigest()[:16]
             if _agree_on(os.path.join(pool_directory, f"cached-{cache_id}"), digest):
                 continue
@@ -92,31 +88,30 @@ def _find_caches(function: Any) -> Iterator[_RandomCache]:
         if not is_called or inner.__code__.co_argcount or inner.__code__.co_kwonlyargcount:
             continue
 
-        for package, generator in _list_drawn_generators(CalledCode(inner, variables, user_modules)):
-            for is_empty, clear in _list_stores(value):
-                yield _RandomCache(name, package, generator, is_empty, clear)
+        for package in _list_drawn_packages(CalledCode(inner, variables, user_modules)):
+            for read, clear in _list_stores(value):
+                yield _RandomCache(name, package, read, clear)
 
 
-def _list_drawn_generators(code: CalledCode) -> Iterator[tuple[str, Any]]:
-    """Yield each global generator that some code uses and does not seed, after the name of its package."""
+def _list_drawn_packages(code: CalledCode) -> Iterator[str]:
+    """Yield the packages whose global generators some code uses and does not seed."""
     for module, attribute in GLOBAL_GENERATORS:
         generator = getattr(sys.modules.get(module), attribute, None)
         if generator is not None and code.find_method_name(generator) and not code.may_seed("random"):
-            yield module.partition(".")[0], generator
+            yield module.partition(".")[0]
 
 
-def _list_stores(function: Any) -> Iterator[tuple[Callable[[], bool], Callable[[], None]]]:
-    """Yield how to test and to clear each place where a function may keep its result.
+def _list_stores(function: Any) -> Iterator[tuple[Callable[[], object], Callable[[], None]]]:
+    """Yield how to read and to clear each place where a function may keep its result.
 
-    That is its `functools.cache`, or a global that it assigns to and that is None until then.
+    That is its `functools.cache`, or a global that it reads before it assigns to it, as in `if DATA is None`.
     """
     if type(function) is CACHE:
-        yield lambda: not function.cache_info().currsize, function.cache_clear
+        yield lambda: function() if function.cache_info().currsize else None, function.cache_clear
         return
+
     namespace = function.__globals__
     for name in uses_of(function.__code__).rebound:
-        yield partial(_is_none, namespace, name), partial(namespace.__setitem__, name, None)
-
-
-def _is_none(namespace: dict[str, Any], name: str) -> bool:
-    return namespace.get(name, False) is None
+        operations = (step.opname for step in dis.get_instructions(function) if step.argval == name)
+        if next(operations, "") == "LOAD_GLOBAL":
+            yield partial(namespace.get, name), partial(namespace.__setitem__, name, None)

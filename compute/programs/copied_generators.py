@@ -7,6 +7,7 @@ In that case, the generator of `random` gets a new seed in the other workers, as
 
 import sys
 import time
+from collections import Counter
 from collections.abc import Collection, Iterable, Iterator
 from functools import partial
 from hashlib import sha256
@@ -32,14 +33,14 @@ REMEDY: Final = "pass a seed to each call, and create the generator there, as in
 class Copy(NamedTuple):
     """This worker's copy of a generator. `first_digest` stands for the state in which the worker has found it.
 
-    If `fills_cache` is true, each worker may be meant to draw the same numbers once, for data that all calls share.
+    Each worker may be meant to draw the same numbers once for each of `cache_count` caches, which all calls share.
     `package` is empty unless this is the global generator of that package. `caller` names the function of the call.
     """
 
     name: str
     generator: Any
     first_digest: bytes
-    fills_cache: bool
+    cache_count: int
     package: str = ""
     caller: str = ""
 
@@ -56,7 +57,7 @@ class CopiedGenerators:
         self._copies: dict[int, Copy] = {}  # by the id of the generator
         self._owned: set[tuple[str, int]] = set()  # each program with the id of a generator
         self._repeating: dict[tuple[str, int], bytes] = {}  # for the same pairs, the digest after a refused call
-        self._filled: set[tuple[str, int, str]] = set()  # the same pairs, with each caller that has filled a cache
+        self._fills = Counter[tuple[str, int, str]]()  # how often each caller has drawn, for the same pairs
 
     def watch(self, running: Running, function: Any, program: str) -> Watched:
         """Return the generators from which the next call may draw, except those that this worker owns."""
@@ -78,7 +79,7 @@ class CopiedGenerators:
             if (program, id(copy.generator)) in self._owned:
                 continue
             digest = _digest(copy.generator)
-            if copy.package != "random" or copy.fills_cache:
+            if copy.package != "random" or copy.cache_count:
                 watched.append((copy, digest))
             elif not self._claim(running, copy._replace(first_digest=digest), program):
                 copy.generator.seed()
@@ -108,10 +109,10 @@ class CopiedGenerators:
         for name, generator in generators:
             if id(generator) in seeded or name != names[id(generator)]:  # A generator may have several names.
                 continue
-            fills_cache = code.fills_cache(name.rpartition(".")[2])
+            cache_count = code.count_caches(name.rpartition(".")[2])
             known = self._copies.get(id(generator))
             first_digest = _digest(generator) if known is None else known.first_digest
-            copies[id(generator)] = Copy(name, generator, first_digest, fills_cache)
+            copies[id(generator)] = Copy(name, generator, first_digest, cache_count)
 
         if len(self._copies) >= ENTRIES_MAX:
             self._copies.clear()
@@ -132,11 +133,11 @@ class CopiedGenerators:
                 continue
             problem = PROBLEM.format(copy.name)
             filling = program, id(copy.generator), copy.caller
-            if copy.fills_cache and filling not in self._filled:  # A function that draws again has not kept its data.
+            if self._fills[filling] < copy.cache_count:  # A function that draws more often has not kept its data.
                 warning = f"{problem}: unless that is intended, {REMEDY}"
                 running.log([NOTE + warning])
                 running.doubts += (warning,)
-                self._filled.add(filling)
+                self._fills[filling] += 1
             else:
                 error = InvalidArgument(problem, REMEDY)
         return error
@@ -181,7 +182,7 @@ def _list_global_copies(code: CalledCode) -> Iterator[Copy]:
         generator = getattr(sys.modules.get(module), attribute, None)
         generator_name = f"of the module {module.removesuffix('.mtrand')}"
         if generator is not None and (method := code.find_method_name(generator)):
-            yield Copy(generator_name, generator, b"", code.fills_cache(method), package)
+            yield Copy(generator_name, generator, b"", code.count_caches(method), package)
 
 
 def _digest(generator: Any) -> bytes:

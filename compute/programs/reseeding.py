@@ -52,11 +52,14 @@ class CalledCode:
         """Return whether a function may set the state of the generator with this name."""
         return any(_seeds(function.code, name) for function in self._functions)
 
-    def fills_cache(self, name: str) -> bool:
-        """Return whether each function that names a generator, or all its callers, may keep the result."""
+    def count_caches(self, name: str) -> int:
+        """Return how many functions may keep a result, or 0 if a function may draw from a generator outside them."""
         users = [function for function in self._functions if name in uses_of(function.code).names]
         uncached_users = [user for user in users if user.code in self._uncached_codes and not user.is_cached]
-        return bool(users) and all(uses_of(user.code).written - {name} for user in uncached_users)
+        if not users or not all(uses_of(user.code).written - {name} for user in uncached_users):
+            return 0
+        keepers = (function for function in self._functions if function.is_cached or uses_of(function.code).written)
+        return len({function.code for function in keepers})
 
     def find_method_name(self, generator: object) -> str:
         """Return the name under which a function uses a generator's method, such as "rand" for `np.random.rand`.

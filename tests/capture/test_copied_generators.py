@@ -141,6 +141,14 @@ def test_a_function_that_only_counts_in_a_global_has_no_cache(desk, source):
     assert any("copies of the generator" in str(outcome) for outcome in outcomes), outcomes
 
 
+@pytest.mark.long
+def test_calls_may_fill_two_caches_one_after_the_other(desk):
+    setup = f"{CACHED}\n@functools.cache\ndef make_bias():\n    return rng.random()"
+    expression = "time.sleep(0.5) or make_weight() + (make_bias() if index >= 2 else 0)"
+    results, errors = run(desk, setup, expression, is_module=True)
+    assert (len(results), len(set(results)), errors) == (6, 2, [])
+
+
 LAZY = "DATA = None\ndef load():\n    global DATA\n    if DATA is None:\n        DATA = {}.random()\n    return DATA"
 
 
@@ -170,9 +178,11 @@ def test_no_call_uses_other_cached_data_after_the_seed_of_a_script(desk, setup, 
         (f"{ON_IMPORT}\n@functools.cache\ndef load():\n    return numpy.random.default_rng(42).random()", 1),
         (f"{ON_IMPORT}\n@functools.cache\ndef load():\n    numpy.random.seed(2)\n    return numpy.random.rand()", 1),
         (f"{ON_IMPORT}\n@functools.cache\ndef load():\n    return 5", 1),
+        (f"{ON_IMPORT}\n@functools.cache\ndef load():\n    return 5 if os.getpid() else numpy.random.rand()", 1),
+        (f"{ON_IMPORT}\nDATA = None\ndef load():\n    global DATA\n    DATA = numpy.random.rand()\n    return DATA", 6),
         (CACHED_BY_CALLER.format("numpy.random"), 2),
     ],
-    ids=["own generator", "own seed", "not random", "no seed"],
+    ids=["own generator", "own seed", "not random", "other branch", "always assigned", "no seed"],
 )
 def test_other_caches_are_left_alone(desk, setup, count):
     results, errors = run(desk, setup, "numpy.random.rand() * 0 + load()")
