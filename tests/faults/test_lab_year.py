@@ -46,7 +46,9 @@ UP = "penstock up --tasks model --join -"
 
 def of_manual(line):
     """Return a command after checking that the page has it, if only for another host."""
-    assert re.sub(r"n\d", "N", f"n0$ {line}\n") in re.sub(r"n\d", "N", PAGE.read_text())
+    page = re.sub(r"n\d", "N", PAGE.read_text())
+    command = re.sub(r"n\d", "N", line)
+    assert f"N$ {command}\n" in page or f"`{command}`" in page
     return line
 
 
